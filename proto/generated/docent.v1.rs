@@ -2056,6 +2056,20 @@ pub struct ExperimentPlan {
     pub suggested_trust_browsers: bool,
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "6")]
+    pub metrics: ::prost::alloc::vec::Vec<MetricForecast>,
+}
+/// How long an experiment would need if this metric decided it, and what it would prove.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MetricForecast {
+    #[prost(string, tag = "1")]
+    pub metric: ::prost::alloc::string::String,
+    /// Empty if there are too few events.
+    #[prost(message, repeated, tag = "2")]
+    pub durations: ::prost::alloc::vec::Vec<ExperimentDuration>,
+    #[prost(string, tag = "3")]
+    pub interpretation: ::prost::alloc::string::String,
 }
 /// The days after which four experiments in five have found a difference of this fraction of the control's mean.
 #[derive(serde::Serialize)]
@@ -2217,7 +2231,7 @@ pub struct ArmMetric {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ArmComparison {
-    /// The arm's mean per user minus the control's.
+    /// The arm's mean per user minus the control's, adjusted for what each user did in the 90 days before they joined.
     #[prost(double, tag = "1")]
     pub difference: f64,
     /// Valid however often it is read.
@@ -2285,13 +2299,20 @@ pub struct ExperimentRef {
     #[prost(string, tag = "2")]
     pub arm: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExportedEnrollment {
     /// Absent if the experiment was removed.
     #[prost(message, optional, tag = "1")]
     pub experiment: ::core::option::Option<ExperimentRef>,
     #[prost(int64, tag = "2")]
     pub enrolled_ms: i64,
+    /// What the person did in the 90 days before, as it was known then.
+    #[prost(uint32, tag = "3")]
+    pub earlier_clicks: u32,
+    #[prost(uint32, tag = "4")]
+    pub earlier_purchases: u32,
+    #[prost(double, tag = "5")]
+    pub earlier_revenue: f64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ActivateModelResponse {

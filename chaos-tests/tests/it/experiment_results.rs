@@ -218,6 +218,7 @@ fn experiments_name_the_right_winner_and_keep_it() {
     check_the_guardrail(&client);
     check_a_wrong_ratio_is_flagged(&client);
     check_a_row_is_judged_by_all_revenue(&client);
+    check_earlier_orders_reveal_a_small_gain(&client);
 }
 
 /// Everybody buys once. Under version 1, half of the users come back for three more lists and buy once more. That is
@@ -316,6 +317,35 @@ fn check_a_row_is_judged_by_all_revenue(client: &NodeClient) {
     }
     assert_eq!(must(client.get("/v1/scenarios/front"))["list"], "popular");
     assert_eq!(roll_out("?arm=hidden").unwrap().0, 409);
+}
+
+/// Regulars spend as much as they did before, and a tenth more in one arm. Without their history that would not show.
+fn check_earlier_orders_reveal_a_small_gain(client: &NodeClient) {
+    let regulars = users("regular", 200);
+    let order = |user: &str, factor: f64| {
+        let habit = 10.0 + user.trim_start_matches("regular").parse::<f64>().unwrap();
+        json!({ "user_id": user, "item_id": "i1", "type": "purchase", "value": habit * factor })
+    };
+    let earlier_ms = read(client, "proof")["started_ms"].as_i64().unwrap() - 48 * HOUR_MS;
+    send(client, regulars.iter().map(|user| with(order(user, 1.0), "timestamp", earlier_ms)));
+    start(client, "regulars", json!({ "metric": "total_revenue" }));
+    let visits = visit(client, &regulars);
+    send(client, visits.iter().map(|visit| order(&visit.user, if visit.arm() == "old" { 1.1 } else { 1.0 })));
+
+    // A visitor who logs in to an account without an arm is not credited with that account's history.
+    let earlier_revenue = |user: &str| {
+        let export = must(client.get(&format!("/v1/users/{user}/export")));
+        export["enrollments"].as_array().unwrap().last().unwrap()["earlier_revenue"].as_f64()
+    };
+    send(client, [with(order("regular200", 1.0), "timestamp", earlier_ms)]);
+    visit(client, &["session:returning".to_owned()]);
+    must(client.post("/v1/users/regular200/merge", &json!({ "from": "session:returning" })));
+    assert_eq!([earlier_revenue("regular5"), earlier_revenue("regular200")], [Some(15.0), Some(0.0)]);
+
+    let experiment = end(client, "regulars");
+    assert_eq!(experiment["verdict"]["winner"], "old", "{experiment}");
+    let interval = &experiment["arms"][1]["total_revenue"]["comparison"]["lift_interval"];
+    assert!(interval["low"].as_f64() > Some(0.05) && interval["high"].as_f64() < Some(0.15), "{interval}");
 }
 
 fn check_a_wrong_ratio_is_flagged(client: &NodeClient) {

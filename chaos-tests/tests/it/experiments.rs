@@ -165,7 +165,7 @@ const GUIDE_STEPS: &[(&str, bool, &[&str])] = &[
     ("results", true, &["Arm new is clearly higher than control", r#""winner":"new""#]),
     ("decide", false, &["arm new was rolled out", "experiment new-model ended", "new wins"]),
     ("scenarios", false, &["scenario home-diverse", "of experiment variety", "experiment variety is removed"]),
-    ("proof", false, &["a difference in total revenue shows after about"]),
+    ("proof", false, &["a difference in total revenue shows after about", "Which row sells more items"]),
     ("store", false, &["default -> keep_days 30, fatigue 10"]),
     ("click", false, &["accepted"]),
     ("history", true, &["┆ click", r#""type":"click""#]),

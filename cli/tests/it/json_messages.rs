@@ -23,6 +23,7 @@ fn a_message_that_is_printed_as_json_has_the_fields_of_its_openapi_schema() {
         ExperimentConclusion,
         ExperimentPlan,
         ExperimentDuration,
+        MetricForecast,
         SampleRatio,
         ExperimentArm,
         ArmMetric,

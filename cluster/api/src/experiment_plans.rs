@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The relative differences for which a duration is estimated.
-const PLANNED_LIFTS: [f64; 3] = [0.2, 0.1, 0.05];
+pub(crate) const PLANNED_LIFTS: &[f64] = &[0.2, 0.1, 0.05];
+/// Those for which the metrics are compared. The sales of two rows often differ by more than a shop's revenue can.
+const COMPARED_LIFTS: &[f64] = &[0.5, 0.2, 0.1, 0.05];
 /// The metrics that are suggested, beginning with the one that is closest to what a shop earns.
 const PREFERRED_METRICS: [ExperimentMetric; 3] =
     [ExperimentMetric::TotalRevenue, ExperimentMetric::Purchases, ExperimentMetric::Clicks];
@@ -26,6 +28,28 @@ pub struct ExperimentPlan {
     pub suggested_trust_browsers: bool,
     /// What to consider before the start.
     pub warnings: Vec<String>,
+    /// The estimates for each metric.
+    #[serde(default)]
+    pub metrics: Vec<MetricForecast>,
+}
+
+/// How long an experiment would need if this metric decided it, and what it would prove.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct MetricForecast {
+    #[schema(value_type = external_schemas::ExperimentMetric)]
+    pub metric: ExperimentMetric,
+    /// Empty if there are too few events.
+    pub durations: Vec<ExperimentDuration>,
+    /// The question that the metric answers, in words.
+    pub interpretation: String,
+}
+
+impl MetricForecast {
+    fn new(metric: ExperimentMetric, definition: &ExperimentDefinition, sample: &TrafficSample) -> MetricForecast {
+        let definition = ExperimentDefinition { metric, ..definition.clone() };
+        let durations = estimate_durations(COMPARED_LIFTS, |lift| sample.required_days(&definition, lift));
+        MetricForecast { metric, durations, interpretation: metric.interpretation().to_owned() }
+    }
 }
 
 /// The time after which four experiments in five have found a difference of a given size.
@@ -46,8 +70,8 @@ impl ExperimentPlan {
     ) -> ExperimentPlan {
         let metric = definition.metric;
         let label = metric.label();
-        let durations = estimate_durations(|lift| sample.required_days(definition, lift));
-        let message = if durations.is_empty() {
+        let durations = estimate_durations(PLANNED_LIFTS, |lift| sample.required_days(definition, lift));
+        let mut message = if durations.is_empty() {
             format!("The last {SAMPLED_DAYS} days have too little data on {label} to say how long this will take.")
         } else {
             let estimates = describe_durations(&durations);
@@ -57,6 +81,7 @@ impl ExperimentPlan {
             )
         };
         let metrics: &[ExperimentMetric] = if collection.has_arm_without_row(definition) {
+            message += " The other metrics need a row in every arm, such as best sellers in the control.";
             &[ExperimentMetric::TotalRevenue]
         } else {
             &PREFERRED_METRICS
@@ -68,6 +93,7 @@ impl ExperimentPlan {
             suggested_metric: suggested.metric,
             suggested_trust_browsers: suggested.trust_browsers,
             warnings: warnings(definition, sample),
+            metrics: ExperimentMetric::ALL.map(|metric| MetricForecast::new(metric, definition, sample)).into(),
         }
     }
 }
@@ -96,9 +122,9 @@ fn warnings(definition: &ExperimentDefinition, sample: &TrafficSample) -> Vec<St
     warnings
 }
 
-/// Returns the duration of each planned lift for which `required_days` has one.
-pub(crate) fn estimate_durations(required_days: impl Fn(f64) -> Option<u32>) -> Vec<ExperimentDuration> {
-    PLANNED_LIFTS.into_iter().filter_map(|lift| Some(ExperimentDuration { lift, days: required_days(lift)? })).collect()
+/// Returns the duration of each of the `lifts` for which `required_days` has one.
+pub(crate) fn estimate_durations(lifts: &[f64], required_days: impl Fn(f64) -> Option<u32>) -> Vec<ExperimentDuration> {
+    lifts.iter().filter_map(|&lift| Some(ExperimentDuration { lift, days: required_days(lift)? })).collect()
 }
 
 /// Returns a text such as "1 day if it is 20%, 4 days if it is 10%".

@@ -1,6 +1,6 @@
 //! Experiments: their definitions, their results and their verdicts.
 
-use crate::experiment_plans::{describe_durations, estimate_durations};
+use crate::experiment_plans::{PLANNED_LIFTS, describe_durations, estimate_durations};
 use crate::{external_schemas, list};
 use docent_types::collection::CollectionState;
 use docent_types::experiment::results::{
@@ -249,7 +249,7 @@ pub struct ArmMetric {
 /// Comparison of an arm with the control. An interval is null while there are too few users or no variation.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ArmComparison {
-    /// The arm's mean per user minus the control's.
+    /// The arm's mean per user minus the control's, adjusted for what each user did in the 90 days before they joined.
     pub difference: f64,
     /// 95 % interval of `difference`, valid however often it is read, and for all arms together.
     pub interval: Option<ConfidenceInterval>,
@@ -424,7 +424,8 @@ fn omission_warnings(
 
 /// Returns a sentence, after a space, that says how long an undecided experiment needs at its own pace.
 fn advice_to_wait(state: &ExperimentState, counts: Option<&ExperimentCounts>) -> String {
-    let durations = estimate_durations(|lift| counts?.required_days(&state.definition, state.started_ms, lift));
+    let durations =
+        estimate_durations(PLANNED_LIFTS, |lift| counts?.required_days(&state.definition, state.started_ms, lift));
     if durations.is_empty() {
         return " More users may show one.".to_owned();
     }
@@ -465,12 +466,10 @@ impl ExperimentConclusion {
             }
             ExperimentVerdict::Improved(indexes) => {
                 let best = &arms[indexes[0]];
+                let difference = best.metric(metric).comparison.map_or(0.0, |comparison| comparison.difference);
                 let mut message = format!(
-                    "Arm {} is clearly higher than {} on {metric_name} per user: {:.3} against {:.3}.",
-                    best.name,
-                    control.name,
-                    best.metric(metric).per_user,
-                    control.metric(metric).per_user
+                    "Arm {} is clearly higher than {} on {metric_name} per user, by {difference:.3}.",
+                    best.name, control.name
                 );
                 if indexes.len() > 1 {
                     message += " It leads several arms that beat the control, but they were not tested against it.";

@@ -46,12 +46,21 @@ pub struct ExportedMerge {
 }
 
 /// The arm of a person in an experiment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ExportedEnrollment {
     /// The experiment and the arm. Null if the experiment was removed, in which case this record is about to be too.
     pub experiment: Option<ExperimentRef>,
     /// Time of the person's first list in the experiment, in milliseconds since 1970.
     pub enrolled_ms: i64,
+    /// The person's clicks on lists in the 90 days before, as they were known then.
+    #[serde(default)]
+    pub earlier_clicks: u32,
+    /// The same for their purchases.
+    #[serde(default)]
+    pub earlier_purchases: u32,
+    /// The value of those purchases.
+    #[serde(default)]
+    pub earlier_revenue: f64,
 }
 
 /// A vector that was imported for a person.
@@ -85,6 +94,9 @@ impl UserExport {
         let enrollments = enrollments.iter().zip(page.enrollment_names).map(|(enrollment, names)| ExportedEnrollment {
             experiment: names.map(|names| ExperimentRef { name: names.name, arm: names.arm }),
             enrolled_ms: enrollment.enrolled_ms,
+            earlier_clicks: enrollment.earlier_outcome.click_count,
+            earlier_purchases: enrollment.earlier_outcome.purchase_count,
+            earlier_revenue: enrollment.earlier_outcome.revenue(),
         });
         let merges = merges.into_iter().map(|(alias, counts)| ExportedMerge {
             user_id: alias.into(),

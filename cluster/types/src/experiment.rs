@@ -7,13 +7,14 @@ pub mod outliers;
 pub mod results;
 pub mod traffic;
 
-use crate::codec::FieldSince34;
+use crate::codec::{FieldSince34, FieldSince35};
 use crate::collection::CollectionState;
 use crate::error::{Error, Result};
 use crate::event;
 use crate::list_kind::ListKind;
 use crate::metadata::{ClusterMetadata, ModelState};
 use crate::order_line::{CANCELLATION_TYPE, RETURN_TYPE};
+use crate::results::REVENUE_SCALE;
 use crate::rules::{check_range, validate_list};
 use crate::schedule::check_name;
 use crate::schema::MAX_TYPES;
@@ -42,6 +43,10 @@ pub const ORDER_ID_KEY: &str = "order_id";
 pub const SESSION_IS_ORDER: (&str, &str) = ("session_is", "order");
 /// The index of the control among an experiment's arms.
 pub const CONTROL_ARM: usize = 0;
+/// The length of the period that an [`EarlierOutcome`] covers.
+pub const EARLIER_OUTCOME_DAYS: i64 = 90;
+/// The format from which enrollments and counts have an [`EarlierOutcome`].
+pub const EARLIER_OUTCOME_FORMAT: u8 = 35;
 
 /// Identifies an experiment, even after its name has been used again. Later experiments have higher ids.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -87,6 +92,16 @@ impl ExperimentMetric {
             ExperimentMetric::Clicks | ExperimentMetric::Purchases => self.name(),
             ExperimentMetric::Revenue => "attributed revenue",
             ExperimentMetric::TotalRevenue => "total revenue",
+        }
+    }
+
+    /// Returns a sentence that says which question a difference in the metric answers.
+    pub fn interpretation(self) -> &'static str {
+        match self {
+            ExperimentMetric::Clicks => "Which row gets more clicks, but not which sells more.",
+            ExperimentMetric::Purchases => "Which row sells more items, but not whether the shop does.",
+            ExperimentMetric::Revenue => "Which row earns more, but not whether the shop does.",
+            ExperimentMetric::TotalRevenue => "What a row adds to the revenue of the whole shop.",
         }
     }
 
@@ -335,6 +350,38 @@ pub struct Enrollment {
     pub arm: usize,
     /// The time of the first list, in milliseconds since 1970.
     pub enrolled_ms: i64,
+    #[serde(with = "FieldSince35::<4>")]
+    pub earlier_outcome: EarlierOutcome,
+}
+
+/// What a user did in the [`EARLIER_OUTCOME_DAYS`] before their enrollment. Comparisons adjust for it (decision 0188).
+///
+/// It is stored with the enrollment and never changes. An arm can make visitors log in more often, so the history that
+/// a later merge brings along would bias the adjustment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierOutcome {
+    /// Clicks on any list.
+    pub click_count: u32,
+    /// All purchases that were not refunded in full, clicked or not.
+    pub purchase_count: u32,
+    /// Their value less refunds, multiplied by [`REVENUE_SCALE`].
+    pub scaled_revenue: u64,
+}
+
+impl EarlierOutcome {
+    /// Returns the figure that predicts a metric. All purchases predict the attributed ones, because a row may be new.
+    pub fn covariate(&self, metric: ExperimentMetric) -> f64 {
+        match metric {
+            ExperimentMetric::Clicks => f64::from(self.click_count),
+            ExperimentMetric::Purchases => f64::from(self.purchase_count),
+            ExperimentMetric::Revenue | ExperimentMetric::TotalRevenue => self.revenue(),
+        }
+    }
+
+    /// Returns the revenue in the unit of the events' values.
+    pub fn revenue(&self) -> f64 {
+        self.scaled_revenue as f64 / REVENUE_SCALE
+    }
 }
 
 /// A user's standing in one experiment.

@@ -18,11 +18,12 @@
 
 mod comparison;
 mod confidence_sequence;
+mod covariate_adjustment;
 mod metric_sums;
 mod sample_ratio;
 #[cfg(test)]
 mod simulation;
 
 pub use comparison::{Interval, MIN_USERS_PER_ARM, MeanComparison, Verdict, required_effective_users};
-pub use metric_sums::MetricSums;
+pub use metric_sums::{MetricSums, UserObservation};
 pub use sample_ratio::{ArmSize, SampleRatioCheck};

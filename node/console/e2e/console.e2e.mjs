@@ -342,6 +342,8 @@ describe("a new user on three nodes", () => {
     // The backend has now reported purchases with prices.
     await button("New experiment").click();
     await dialog().getByText("a difference in total revenue shows after").waitFor();
+    await dialog().getByRole("table", { name: "Days for each metric" }).getByText("Which row earns more").waitFor();
+    await tab.inspect("experiments-forecast");
     await dialog().getByRole("button", { name: "Cancel" }).click();
   });
 

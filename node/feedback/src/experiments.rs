@@ -2,6 +2,8 @@
 //!
 //! Nothing is accumulated, so erasures, retries, late events and shard splits need no correction.
 
+use crate::EventInterpretation;
+use crate::activity::UserActivity;
 use crate::attribution::AttributionWindow;
 use crate::meaning::{ClassifiedEvent, OrderTypes};
 use crate::orders::OrderEvent;
@@ -14,9 +16,10 @@ use docent_shard::users::enrollments::{FULL_CONSENT, scan_enrollments};
 use docent_shard::{StateView, UserShard};
 use docent_types::experiment::results::{ArmCounts, ExperimentCounts, PerMetric};
 use docent_types::experiment::traffic::TrafficSample;
-use docent_types::experiment::{AttributionRules, CountRequest};
+use docent_types::experiment::{AttributionRules, CountRequest, EARLIER_OUTCOME_DAYS, EarlierOutcome};
+use docent_types::results::REVENUE_SCALE;
 use docent_types::schema::Schema;
-use docent_types::{ItemId, Result, Slot, SlotRange, UserId};
+use docent_types::{DAY_MS, ItemId, Result, Slot, SlotRange, UserId};
 use std::ops::ControlFlow;
 
 /// A sample of traffic ends with the slot in which it has read this many users and events.
@@ -44,23 +47,30 @@ struct EventsByTrust {
 
 impl EventsByTrust {
     /// Adds the user to a sample, as if they had been enrolled at the start of its period.
-    fn add_to_sample(mut self, rules: &AttributionRules, sample: &mut TrafficSample) {
-        let start_ms = sample.start_ms();
-        for event in self.trusted.iter_mut().chain(&mut self.untrusted) {
+    fn add_to_sample(self, rules: &AttributionRules, has_covariate: bool, sample: &mut TrafficSample) {
+        for event in self.trusted.iter().chain(&self.untrusted) {
             if event.list.is_some() {
                 sample.first_click_ms = sample.first_click_ms.min(event.timestamp_ms);
             }
             if event.as_purchase().is_some_and(|purchase| purchase.value > Some(0.0)) {
                 sample.first_revenue_ms = sample.first_revenue_ms.min(event.timestamp_ms);
             }
-            if event.timestamp_ms < start_ms {
-                event.list = None;
-            }
         }
         let trusted = [self.trusted.as_slice(), self.untrusted.as_slice()].concat();
         let with_browsers = EventsByTrust { trusted, ..EventsByTrust::default() };
-        sample.with_browsers.add_user(0, with_browsers.into_totals(rules, start_ms));
-        sample.backend.add_user(0, self.into_totals(rules, start_ms));
+        let start_ms = sample.start_ms();
+        for (mut events, counts) in [(with_browsers, &mut sample.with_browsers), (self, &mut sample.backend)] {
+            let mut earlier_outcome = EarlierOutcome::default();
+            if has_covariate {
+                earlier_outcome = outcome_before(events.trusted.iter().copied(), rules, start_ms);
+            }
+            for event in events.trusted.iter_mut().chain(&mut events.untrusted) {
+                if event.timestamp_ms < start_ms {
+                    event.list = None;
+                }
+            }
+            counts.add_user(0, events.into_totals(rules, start_ms), earlier_outcome);
+        }
     }
 
     /// Returns the user's totals. An untrusted click is not counted, but it credits a trusted purchase: only the page
@@ -84,6 +94,41 @@ impl EventsByTrust {
             }
         }
         totals
+    }
+}
+
+/// Returns the outcome with which a user is enrolled at the interpretation's time, in an experiment with these rules.
+pub fn earlier_outcome(
+    activity: &UserActivity,
+    rules: &AttributionRules,
+    interpretation: EventInterpretation<'_>,
+) -> EarlierOutcome {
+    let mut events = Vec::new();
+    for event in activity.events_for_lists() {
+        let list = event.clicked_list();
+        let order_event = event.order_event();
+        let is_trusted = rules.trust_browsers || !event.is_from_browser;
+        if is_trusted && (list.is_some() || order_event.is_some()) {
+            let product = interpretation.products.product_of(activity.item_id(event));
+            events.push(SalesEvent { timestamp_ms: event.timestamp_ms, product, list, order_event });
+        }
+    }
+    outcome_before(events, rules, interpretation.now_ms)
+}
+
+fn outcome_before(
+    events: impl IntoIterator<Item = SalesEvent>,
+    rules: &AttributionRules,
+    end_ms: i64,
+) -> EarlierOutcome {
+    let period = end_ms - EARLIER_OUTCOME_DAYS * DAY_MS..end_ms;
+    let events = Vec::from_iter(events.into_iter().filter(|event| period.contains(&event.timestamp_ms)));
+    let user = UserSales::new(&events, AttributionWindow::from_hours(rules.window_hours));
+    let revenue: f64 = user.sales.iter().map(|sale| sale.revenue).sum();
+    EarlierOutcome {
+        click_count: user.clicks.len() as u32,
+        purchase_count: user.sales.len() as u32,
+        scaled_revenue: (revenue * REVENUE_SCALE).round() as u64,
     }
 }
 
@@ -113,14 +158,16 @@ pub fn count_experiment(
             Some(user) => read_sales_events(shard, view, &user_id, &user, context, Some(&hasher))?,
         };
         counts.untrusted_event_count += events.untrusted.len() as u64;
-        counts.add_user(enrollment.arm, events.into_totals(&request.attribution, enrollment.enrolled_ms));
+        let totals = events.into_totals(&request.attribution, enrollment.enrolled_ms);
+        counts.add_user(enrollment.arm, totals, enrollment.earlier_outcome);
         Ok(())
     })?;
     Ok(counts)
 }
 
 /// Counts the recent events of the users of the first of `slots`, as if all lists had been part of an experiment.
-/// The context's request comes from [`CountRequest::for_sample`].
+/// The context's request comes from [`CountRequest::for_sample`]. `has_covariates` says whether the cluster's format
+/// allows an [`EarlierOutcome`].
 ///
 /// # Errors
 /// Fails if the store cannot be read or a record is corrupt.
@@ -129,9 +176,13 @@ pub fn sample_traffic(
     view: &dyn StateView,
     slots: SlotRange,
     context: CountContext<'_>,
+    has_covariates: bool,
 ) -> Result<TrafficSample> {
     let mut sample = TrafficSample::new(context.counted_at_ms);
     let mut read_count = 0;
+    // An enrollment knows only the schema's purchases.
+    let has_covariates =
+        has_covariates && context.request.attribution.purchase_types == context.schema.purchase_types();
     for slot in slots.first..slots.end {
         let prefix = key::prefix(Slot(slot), RecordKind::User);
         view.scan_prefix(&prefix, &mut |key, value| {
@@ -142,7 +193,9 @@ pub fn sample_traffic(
                 let user_id = check_stored_id(UserId::new(user_id))?;
                 let events = read_sales_events(shard, view, &user_id, &user, context, None)?;
                 read_count += events.read_count;
-                events.add_to_sample(&context.request.attribution, &mut sample);
+                // Somebody who has come as a visitor may be enrolled before they log in, and so without their history.
+                let has_covariate = has_covariates && user.visitors.is_empty();
+                events.add_to_sample(&context.request.attribution, has_covariate, &mut sample);
             }
             Ok(ControlFlow::Continue(()))
         })?;

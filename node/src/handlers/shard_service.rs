@@ -187,14 +187,10 @@ impl ShardService {
                         user_vector,
                         &pending_events,
                         at_ms,
+                        experiment,
                         deadline,
                     )
                     .await?;
-                if let Some(experiment) = experiment {
-                    let now_ms = self.clock.now_ms();
-                    state.enrollment =
-                        users.machine.enrollment_status(&*replica.view()?, &user_id, experiment, now_ms)?;
-                }
                 state.earlier_purchases =
                     state.earlier_purchases.map(|items| Self::with_other_variants(&user_queries.collection, items));
                 Ok(ShardResponse::UserState(user_queries.with_context(state, version, &context, at_ms)))

@@ -6,6 +6,7 @@ use crate::queries::reasons::ReasonMeasurement;
 use crate::queries::user_exposure::ExposureRead;
 use crate::replicas::local_collection::{LocalCollection, LocalCollections};
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas, UserReplicaState};
+use docent_feedback::experiments::earlier_outcome;
 use docent_feedback::fatigue::IgnoredItems;
 use docent_feedback::{EventInterpretation, Interaction, UserHistoryView};
 use docent_placement::SlotHasher;
@@ -15,13 +16,14 @@ use docent_proto::internal::reasons::{MeasureReasonsRequest, MeasuredReasons};
 use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, ReasonOptions, UserState};
 use docent_rpc::PeerClient;
 use docent_runtime::{Clock, Deadline};
-use docent_serving::active_users::{ActiveUsers, CachedQuery, HistorySummary};
+use docent_serving::active_users::{ActiveUser, ActiveUsers, CachedQuery, HistorySummary};
 use docent_serving::algorithm::{Contributions, RowsByItem, UserFeedback};
 use docent_serving::cache::CacheVersion;
 use docent_serving::models::LoadedModel;
 use docent_serving::scan_pool::ScanPool;
 use docent_shard::users::recommendation_store::UserRecommendationStore;
 use docent_types::context::{ContextFeature, RequestContext};
+use docent_types::experiment::{EARLIER_OUTCOME_FORMAT, EarlierOutcome, EnrollmentStatus, ExperimentId};
 use docent_types::query::EventSignal;
 use docent_types::schema::Schema;
 use docent_types::user_vector::UserVector;
@@ -94,6 +96,7 @@ impl UserQueryService {
         request_vector: Option<UserVector>,
         pending_events: &[EventSignal],
         at_ms: Option<i64>,
+        experiment: Option<ExperimentId>,
         deadline: Deadline,
     ) -> Result<UserState> {
         let schema = self.histories.wait_for_schema(requested.schema_revision, deadline).await;
@@ -127,8 +130,17 @@ impl UserQueryService {
             fatigued: Default::default(),
             earlier_purchases: None,
             weighted_purchases: Vec::new(),
+            earlier_outcome: Default::default(),
             exposure: None,
         };
+        // This precedes the fold-in, whose time and failures depend on the model of the user's arm.
+        if let Some(experiment) = experiment {
+            let now_ms = self.event_interpretation(&schema).now_ms;
+            state.enrollment = users.machine.enrollment_status(&*replica.view()?, user_id, experiment, now_ms)?;
+            if let (EnrollmentStatus::Eligible, Some(user)) = (state.enrollment, &active) {
+                state.earlier_outcome = self.earlier_outcome(users, user, experiment, &schema)?;
+            }
+        }
         // An alias has no events, so to a caller who may not follow merges it looks like an unknown user.
         if (state.merged_into.is_some() && pending_events.is_empty()) || !state.consent.recommend {
             return Ok(state);
@@ -211,6 +223,26 @@ impl UserQueryService {
                 Ok(UserState { has_fold_in_failed: true, ..state })
             }
         }
+    }
+
+    /// Returns what a user who may be enrolled did before. It is empty until the upgrade is finalized, and for a
+    /// history that has not been loaded. Neither depends on the user's arm, so comparisons stay valid.
+    fn earlier_outcome(
+        &self,
+        users: &UserReplicaState,
+        user: &Arc<ActiveUser>,
+        experiment: ExperimentId,
+        schema: &Schema,
+    ) -> Result<EarlierOutcome> {
+        if self.collection.cluster_metadata.borrow().format() < EARLIER_OUTCOME_FORMAT {
+            return Ok(EarlierOutcome::default());
+        }
+        let collection = self.collection.state();
+        let activity = users.services.get::<ActiveUsers>().current_activity(user)?;
+        let Some((experiment, activity)) = collection.experiment_by_id(experiment).zip(activity) else {
+            return Ok(EarlierOutcome::default());
+        };
+        Ok(earlier_outcome(&activity, &experiment.definition.attribution, self.event_interpretation(schema)))
     }
 
     /// Returns the id of a version's imported vectors, if it has any.

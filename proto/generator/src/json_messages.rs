@@ -11,6 +11,7 @@ const MESSAGES: &[&str] = &[
     "ExperimentConclusion",
     "ExperimentPlan",
     "ExperimentDuration",
+    "MetricForecast",
     "SampleRatio",
     "ExperimentArm",
     "ArmMetric",

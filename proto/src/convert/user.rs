@@ -68,9 +68,14 @@ impl From<UserExportPage> for v1::UserExport {
         let vectors = vectors
             .into_iter()
             .map(|(vector_set, vector)| v1::ExportedUserVector { vector_set, vector: vector.to_vec() });
-        let enrollments = enrollments.iter().zip(page.enrollment_names).map(|(enrollment, names)| {
-            v1::ExportedEnrollment { experiment: names.map(Into::into), enrolled_ms: enrollment.enrolled_ms }
-        });
+        let enrollments =
+            enrollments.iter().zip(page.enrollment_names).map(|(enrollment, names)| v1::ExportedEnrollment {
+                experiment: names.map(Into::into),
+                enrolled_ms: enrollment.enrolled_ms,
+                earlier_clicks: enrollment.earlier_outcome.click_count,
+                earlier_purchases: enrollment.earlier_outcome.purchase_count,
+                earlier_revenue: enrollment.earlier_outcome.revenue(),
+            });
         let merges = merges.into_iter().map(|(alias, counts)| v1::ExportedMerge {
             user_id: alias.into(),
             events: counts.events,

@@ -17,7 +17,7 @@ use docent_types::context::RequestContext;
 use docent_types::event::Event;
 use docent_types::experiment::results::ExperimentCounts;
 use docent_types::experiment::traffic::TrafficSample;
-use docent_types::experiment::{CountRequest, EnrollmentStatus, ExperimentId};
+use docent_types::experiment::{CountRequest, EarlierOutcome, EnrollmentStatus, ExperimentId};
 use docent_types::history_items::{HistoryItems, HistorySelector};
 use docent_types::item::ItemState;
 use docent_types::listing::{ListPosition, PageBudget, PrefixPage, ShardPage, TitlePage, TitleRank, UserEventSample};
@@ -708,6 +708,9 @@ pub struct UserState {
     /// The purchases by which variants are chosen. Empty without a product attribute, or if `recommend` is off.
     #[serde(with = "FieldSince35::<16>")]
     pub weighted_purchases: Vec<WeightedPurchase>,
+    /// What to store with the user's enrollment. It is empty unless they are eligible.
+    #[serde(with = "FieldSince35::<17>")]
+    pub earlier_outcome: EarlierOutcome,
 }
 
 /// One shard's result for a [`SearchRequest`].

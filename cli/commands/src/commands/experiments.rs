@@ -171,10 +171,24 @@ async fn plan(flags: &GlobalFlags, cluster: &ClusterClient, request: v1::StartEx
 
 fn print_plan(plan: &v1::ExperimentPlan, request: &v1::StartExperimentRequest) {
     output::print_line(&plan.message);
+    if plan.metrics.iter().any(|forecast| !forecast.durations.is_empty()) {
+        let header = ["metric", "days until a difference shows", "what it proves"];
+        output::print_multiline_table(&header, &[], plan.metrics.iter().map(forecast_row));
+    }
     plan.warnings.iter().for_each(output::print_note);
     if request.metric.is_none() {
         output::print_line(format!("The metric that suits this collection's events is {}.", plan.suggested_metric));
     }
+}
+
+fn forecast_row(forecast: &v1::MetricForecast) -> Vec<String> {
+    let mut lines = Vec::new();
+    for duration in &forecast.durations {
+        let days = output::format_count(duration.days.max(1).into());
+        lines.push(format!("{days} if it is {:.0}%", 100.0 * duration.lift));
+    }
+    let durations = if lines.is_empty() { "too few events".to_owned() } else { lines.join("\n") };
+    vec![forecast.metric.clone(), durations, forecast.interpretation.clone()]
 }
 
 async fn list(flags: &GlobalFlags, cluster: &ClusterClient) -> Result<()> {
@@ -225,7 +239,10 @@ fn print_experiment(experiment: &v1::Experiment) {
     output::print_multiline_table(&header, &["share", "users"], experiment.arms.iter().map(arm_row));
     if let Some(counted_at_ms) = experiment.counted_at_ms {
         let time = output::format_time(counted_at_ms);
-        output::print_line(format!("counted at {time}; figures are per user, and differences have 95% intervals"));
+        output::print_line(format!(
+            "counted at {time}; figures are per user, and differences have 95% intervals and allow for what users \
+             did before they joined"
+        ));
     }
     if let Some(verdict) = &experiment.verdict {
         output::print_line(&verdict.message);

@@ -78,6 +78,9 @@ fn write_records(out: &mut dyn Write, page: &v1::UserExport, types: &AttributeTy
     let enrollments = page.enrollments.iter().map(|enrollment| ExportedEnrollment {
         experiment: enrollment.experiment.clone().map(|v1::ExperimentRef { name, arm }| ExperimentRef { name, arm }),
         enrolled_ms: enrollment.enrolled_ms,
+        earlier_clicks: enrollment.earlier_clicks,
+        earlier_purchases: enrollment.earlier_purchases,
+        earlier_revenue: enrollment.earlier_revenue,
     });
     let vectors =
         page.vectors.iter().map(|row| ExportedUserVector { vector_set: row.vector_set, vector: row.vector.clone() });

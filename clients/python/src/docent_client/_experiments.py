@@ -27,9 +27,9 @@ class Experiment(TabularResult):
     """An experiment with its results, as they were when they were read. It prints those of its deciding metric.
 
     Its frame has a row for each `arm` and `metric`, with `users`, `total` and `per_user`. `difference` is the arm's
-    mean minus the control's, and `low` and `high` are the ends of its 95 % sequential interval, which holds however
-    often you look. `lift`, `lift_low` and `lift_high` are relative to the control's mean. These six are NaN for the
-    control, and while there are too few users for them.
+    mean minus the control's, adjusted for what users did before they joined. `low` and `high` are the ends of its 95 %
+    sequential interval, which holds however often you look. `lift`, `lift_low` and `lift_high` are relative to the
+    control's mean. These six are NaN for the control, and while there are too few users for them.
 
     Attributes:
         name, state: Its name, and whether it is `running` or has `ended`.

@@ -1902,7 +1902,7 @@ export interface components {
     ArmComparison: {
       /**
        * Format: double
-       * @description The arm's mean per user minus the control's.
+       * @description The arm's mean per user minus the control's, adjusted for what each user did in the 90 days before they joined.
        */
       difference: number;
       direction: components["schemas"]["DifferenceDirection"];
@@ -3560,6 +3560,8 @@ export interface components {
       durations: components["schemas"]["ExperimentDuration"][];
       /** @description The estimates in words. */
       message: string;
+      /** @description The estimates for each metric. */
+      metrics?: components["schemas"]["MetricForecast"][];
       suggested_metric: components["schemas"]["ExperimentMetric"];
       /** @description True if only browsers report anything that could decide the experiment. */
       suggested_trust_browsers: boolean;
@@ -3622,6 +3624,21 @@ export interface components {
     };
     /** @description The arm of a person in an experiment. */
     ExportedEnrollment: {
+      /**
+       * Format: int32
+       * @description The person's clicks on lists in the 90 days before, as they were known then.
+       */
+      earlier_clicks?: number;
+      /**
+       * Format: int32
+       * @description The same for their purchases.
+       */
+      earlier_purchases?: number;
+      /**
+       * Format: double
+       * @description The value of those purchases.
+       */
+      earlier_revenue?: number;
       /**
        * Format: int64
        * @description Time of the person's first list in the experiment, in milliseconds since 1970.
@@ -4494,6 +4511,14 @@ export interface components {
        */
       difference: number;
       interval?: null | components["schemas"]["ConfidenceInterval"];
+    };
+    /** @description How long an experiment would need if this metric decided it, and what it would prove. */
+    MetricForecast: {
+      /** @description Empty if there are too few events. */
+      durations: components["schemas"]["ExperimentDuration"][];
+      /** @description The question that the metric answers, in words. */
+      interpretation: string;
+      metric: components["schemas"]["ExperimentMetric"];
     };
     /** @description A model version that a training job produced. */
     Model: {
@@ -6731,6 +6756,7 @@ export type MemberBuild = components['schemas']['MemberBuild'];
 export type MergeUserRequest = components['schemas']['MergeUserRequest'];
 export type MergeUserResponse = components['schemas']['MergeUserResponse'];
 export type MetricDifference = components['schemas']['MetricDifference'];
+export type MetricForecast = components['schemas']['MetricForecast'];
 export type Model = components['schemas']['Model'];
 export type ModelChunk = components['schemas']['ModelChunk'];
 export type ModelHeadline = components['schemas']['ModelHeadline'];

@@ -1,9 +1,9 @@
 //! The counts of an experiment, and what follows from them: comparisons, the verdict, the guardrail and the history.
 
 use super::outliers::UserTotal;
-use super::{CONTROL_ARM, ExperimentMetric, ExperimentState};
+use super::{CONTROL_ARM, EarlierOutcome, ExperimentMetric, ExperimentState};
 use crate::codec::FieldSince34;
-use crate::statistics::{ArmSize, Interval, MeanComparison, MetricSums, SampleRatioCheck, Verdict};
+use crate::statistics::{ArmSize, Interval, MeanComparison, MetricSums, SampleRatioCheck, UserObservation, Verdict};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::ops::AddAssign;
 
@@ -89,11 +89,6 @@ impl<T> PerMetric<T> {
 pub type ArmCounts = PerMetric<MetricSums>;
 
 impl ArmCounts {
-    /// Returns the counts of a single user with these totals.
-    pub fn for_user(totals: PerMetric<f64>) -> ArmCounts {
-        PerMetric::from_fn(|metric| MetricSums::for_user(*totals.get(metric)))
-    }
-
     /// Returns the number of users.
     pub fn user_count(&self) -> u64 {
         self.clicks.user_count()
@@ -137,10 +132,12 @@ impl ExperimentCounts {
     }
 
     /// Adds a user to the arm with this index, which must exist.
-    pub fn add_user(&mut self, arm: usize, totals: PerMetric<f64>) {
-        self.arms[arm] += ArmCounts::for_user(totals);
+    pub fn add_user(&mut self, arm: usize, totals: PerMetric<f64>, earlier_outcome: EarlierOutcome) {
         for metric in ExperimentMetric::ALL {
-            self.keep_if_among_largest(UserTotal { metric, arm, value: *totals.get(metric) });
+            let value = *totals.get(metric);
+            let covariate = earlier_outcome.covariate(metric);
+            *self.arms[arm].get_mut(metric) += MetricSums::for_observation(UserObservation { value, covariate });
+            self.keep_if_among_largest(UserTotal { metric, arm, value, covariate });
         }
     }
 
@@ -311,7 +308,8 @@ mod tests {
     fn arm(user_count: u32, click_count: u32) -> ArmCounts {
         let mut counts = ArmCounts::default();
         for user in 0..user_count {
-            counts += ArmCounts::for_user(PerMetric { clicks: f64::from(user < click_count), ..Default::default() });
+            let totals = PerMetric { clicks: f64::from(user < click_count), ..Default::default() };
+            counts += PerMetric::from_fn(|metric| MetricSums::for_user(*totals.get(metric)));
         }
         counts
     }

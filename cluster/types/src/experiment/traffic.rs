@@ -128,13 +128,14 @@ fn extrapolate_days(definition: &ExperimentDefinition, sums: MetricSums, observe
         return None;
     }
     let weights: Vec<f64> = definition.arms.iter().map(|arm| f64::from(arm.weight)).collect();
-    let period_count = required_effective_users(&weights, lift)? / observed_users;
+    let period_count = required_effective_users(&weights, lift)? * sums.unexplained_share() / observed_users;
     Some((period_count * observed_ms as f64 / DAY_MS as f64).ceil() as u32)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::experiment::EarlierOutcome;
     use crate::experiment::ExperimentMetric::{Clicks, TotalRevenue};
     use crate::experiment::results::PerMetric;
     use crate::experiment::tests::definition;
@@ -146,9 +147,9 @@ mod tests {
         let metrics = [TotalRevenue, Clicks];
         let mut sample = TrafficSample::new(0);
         assert_eq!(sample.suggest(&metrics), None);
-        sample.with_browsers.add_user(0, PerMetric { total_revenue: 9.0, ..CLICK });
+        sample.with_browsers.add_user(0, PerMetric { total_revenue: 9.0, ..CLICK }, Default::default());
         assert_eq!(sample.suggest(&metrics), Some(MetricChoice { metric: TotalRevenue, trust_browsers: true }));
-        sample.backend.add_user(0, CLICK);
+        sample.backend.add_user(0, CLICK, Default::default());
         assert_eq!(sample.suggest(&metrics), Some(MetricChoice { metric: Clicks, trust_browsers: false }));
     }
 
@@ -159,7 +160,7 @@ mod tests {
             TrafficSample { slot_count: u32::from(SLOTS), first_click_ms: 0, ..TrafficSample::new(10 * DAY_MS) };
         assert_eq!(sample.required_days(&definition, 0.1), None);
         for _ in 0..1_000 {
-            sample.backend.add_user(0, CLICK);
+            sample.backend.add_user(0, CLICK, Default::default());
         }
         // About 7,500 users must click, and 100 do so each day.
         let days = sample.required_days(&definition, 0.1).unwrap();
@@ -167,5 +168,18 @@ mod tests {
         assert_eq!(sample.backend.required_days(&definition, 0, 0.1), Some(days));
         sample.slot_count /= 4;
         assert_eq!(sample.required_days(&definition, 0.1), Some(days.div_ceil(4)));
+    }
+
+    #[test]
+    fn predictable_users_shorten_the_duration() {
+        let days = |earlier_click_count: u32| {
+            let mut counts = ExperimentCounts::new(10 * DAY_MS, vec![ArmCounts::default()]);
+            for user in 0..1_000 {
+                let click_count = earlier_click_count * (user % 2);
+                counts.add_user(0, CLICK, EarlierOutcome { click_count, ..EarlierOutcome::default() });
+            }
+            counts.required_days(&definition(&[1, 1]), 0, 0.1).unwrap()
+        };
+        assert_eq!(days(3), days(0).div_ceil(2));
     }
 }

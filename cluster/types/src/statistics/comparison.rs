@@ -1,5 +1,6 @@
 //! The difference between the means of two arms, with its intervals.
 
+use super::covariate_adjustment::{AdjustedGroup, CovariateAdjustment};
 use super::{MetricSums, confidence_sequence};
 use distrs::StudentsT;
 use serde::{Deserialize, Serialize};
@@ -46,7 +47,8 @@ pub enum Verdict {
     Undecided,
 }
 
-/// The comparison of one metric between a treatment arm and the control arm.
+/// The comparison of one metric between a treatment arm and the control arm. All figures are adjusted for the users'
+/// covariates, if they have any.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MeanComparison {
     /// The treatment's mean per user minus the control's.
@@ -69,15 +71,22 @@ impl MeanComparison {
     /// Compares two arms. `comparison_count` is the number of treatment arms in the experiment, among which the error
     /// probability of the sequential intervals is divided (Bonferroni's correction).
     pub fn new(control: &MetricSums, treatment: &MetricSums, comparison_count: usize) -> MeanComparison {
-        let difference = treatment.mean() - control.mean();
+        let smaller_count = control.user_count().min(treatment.user_count());
+        let mut all_users = *control;
+        all_users += *treatment;
+        let adjustment = CovariateAdjustment::fit(&all_users);
+        let control = adjustment.apply(control);
+        let treatment = adjustment.apply(treatment);
+        let all_users = adjustment.apply(&all_users);
+
+        let difference = treatment.mean - control.mean;
         let mut comparison = MeanComparison {
             difference,
             sequential_interval: None,
             fixed_interval: None,
-            relative_lift: (control.mean() > 0.0).then(|| difference / control.mean()),
+            relative_lift: (control.mean > 0.0).then(|| difference / control.mean),
             relative_lift_interval: None,
         };
-        let smaller_count = control.user_count().min(treatment.user_count());
         if smaller_count < 2 {
             return comparison;
         }
@@ -89,18 +98,17 @@ impl MeanComparison {
             comparison.fixed_interval = Some(Interval::around(difference, half_width));
         }
 
-        let variances = MeanVariances::robust(control, treatment);
-        let user_count = control.user_count() as f64 + treatment.user_count() as f64;
+        let variances = MeanVariances::robust(control, treatment, all_users);
         let alpha = ALPHA / comparison_count.max(1) as f64;
         if smaller_count >= MIN_USERS_PER_ARM
             && variances.of_difference() > 0.0
             && let Some(critical_value) =
-                confidence_sequence::critical_value(user_count, variances.degrees_of_freedom, alpha)
+                confidence_sequence::critical_value(all_users.user_count, variances.degrees_of_freedom, alpha)
         {
             let half_width = critical_value * variances.of_difference().sqrt();
             comparison.sequential_interval = Some(Interval::around(difference, half_width));
             comparison.relative_lift_interval =
-                lift_interval(control.mean(), treatment.mean(), variances, critical_value);
+                lift_interval(control.mean, treatment.mean, variances, adjustment.shared_variance, critical_value);
         }
         comparison
     }
@@ -141,23 +149,21 @@ struct MeanVariances {
 impl MeanVariances {
     /// Estimates each arm's variance from its own users, with the Welch-Satterthwaite degrees of freedom. Those are NaN
     /// if neither arm's values vary.
-    fn welch(control: &MetricSums, treatment: &MetricSums) -> MeanVariances {
-        let control_count = control.user_count() as f64;
-        let treatment_count = treatment.user_count() as f64;
-        let control = control.variance() / control_count;
-        let treatment = treatment.variance() / treatment_count;
+    fn welch(control: AdjustedGroup, treatment: AdjustedGroup) -> MeanVariances {
+        let control_count = control.user_count;
+        let treatment_count = treatment.user_count;
+        let control = control.variance / control_count;
+        let treatment = treatment.variance / treatment_count;
         let uncertainty = control.powi(2) / (control_count - 1.0) + treatment.powi(2) / (treatment_count - 1.0);
         MeanVariances { control, treatment, degrees_of_freedom: (control + treatment).powi(2) / uncertainty }
     }
 
     /// Estimates one variance from the users of both arms together, as a permutation test does.
-    fn pooled(control: &MetricSums, treatment: &MetricSums) -> MeanVariances {
-        let mut all_users = *control;
-        all_users += *treatment;
+    fn pooled(control: AdjustedGroup, treatment: AdjustedGroup, all_users: AdjustedGroup) -> MeanVariances {
         MeanVariances {
-            control: all_users.variance() / control.user_count() as f64,
-            treatment: all_users.variance() / treatment.user_count() as f64,
-            degrees_of_freedom: all_users.user_count() as f64 - 1.0,
+            control: all_users.variance / control.user_count,
+            treatment: all_users.variance / treatment.user_count,
+            degrees_of_freedom: all_users.user_count - 1.0,
         }
     }
 
@@ -165,10 +171,10 @@ impl MeanVariances {
     ///
     /// A small arm often has none of the few users who buy or who are very active. Its mean and its variance are then
     /// both too low, and Welch's test would call it the loser. Between balanced arms these errors cancel.
-    fn robust(control: &MetricSums, treatment: &MetricSums) -> MeanVariances {
+    fn robust(control: AdjustedGroup, treatment: AdjustedGroup, all_users: AdjustedGroup) -> MeanVariances {
         let welch = MeanVariances::welch(control, treatment);
-        let pooled = MeanVariances::pooled(control, treatment);
-        let size_ratio = control.user_count() as f64 / treatment.user_count() as f64;
+        let pooled = MeanVariances::pooled(control, treatment, all_users);
+        let size_ratio = control.user_count / treatment.user_count;
         let is_balanced = size_ratio.max(size_ratio.recip()) <= MAX_BALANCED_SIZE_RATIO;
         let is_welch_too_small = !is_balanced && welch.of_difference() < pooled.of_difference();
         if is_welch_too_small || welch.of_difference() == 0.0 { pooled } else { welch }
@@ -181,24 +187,31 @@ impl MeanVariances {
 
 /// Returns the lifts that the test does not reject (Fieller, "Some problems in interval estimation", 1954).
 /// A ratio `r` is rejected if `treatment_mean - r * control_mean` is more than `critical_value` standard errors from 0.
+/// `shared_variance` is the covariance of the two means, which also adds to the variance of each.
 fn lift_interval(
     control_mean: f64,
     treatment_mean: f64,
     variances: MeanVariances,
+    shared_variance: f64,
     critical_value: f64,
 ) -> Option<Interval> {
-    let control_margin = control_mean.powi(2) - critical_value.powi(2) * variances.control;
+    let critical_square = critical_value.powi(2);
+    let control_margin = control_mean.powi(2) - critical_square * (variances.control + shared_variance);
     if control_mean <= 0.0 || control_margin <= 0.0 {
         return None;
     }
-    let spread = treatment_mean.powi(2) * variances.control + control_margin * variances.treatment;
-    let center_ratio = control_mean * treatment_mean / control_margin;
+    let own_spread = treatment_mean.powi(2) * variances.control + control_margin * variances.treatment;
+    let shared_spread =
+        shared_variance * ((treatment_mean - control_mean).powi(2) - critical_square * variances.control);
+    let spread = (own_spread + shared_spread).max(0.0);
+    let center_ratio = (control_mean * treatment_mean - critical_square * shared_variance) / control_margin;
     Some(Interval::around(center_ratio - 1.0, critical_value * spread.sqrt() / control_margin))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::statistics::UserObservation;
 
     /// Returns the sums of an arm in which `buyer_count` of `user_count` users bought once.
     fn buyers(buyer_count: u32, user_count: u32) -> MetricSums {
@@ -250,6 +263,31 @@ mod tests {
             assert_eq!(interval.contains(0.0), comparison.verdict() == Verdict::Undecided, "{treatment_buyers}");
         }
         assert_eq!(MeanComparison::new(&buyers(3, 1_000), &buyers(90, 1_000), 1).relative_lift_interval, None);
+    }
+
+    /// Returns an arm whose users spent 0 to 99 before, and now spend `factor` times that plus 0 to 6.
+    fn regulars(factor: f64, first_user: u32) -> MetricSums {
+        let observe = |user: u32| {
+            let covariate = f64::from(user % 100);
+            MetricSums::for_observation(UserObservation { value: factor * covariate + f64::from(user % 7), covariate })
+        };
+        (first_user..first_user + 250).map(observe).sum()
+    }
+
+    #[test]
+    fn a_covariate_removes_an_imbalance_and_reveals_a_small_lift() {
+        // The treatment has more of the users who always spend much.
+        let control = regulars(1.0, 0);
+        let unchanged = regulars(1.0, 50);
+        assert!(unchanged.mean() > 1.2 * control.mean());
+        assert_eq!(MeanComparison::new(&control, &unchanged, 1).verdict(), Verdict::Undecided);
+
+        for percent in 90..110 {
+            let comparison = MeanComparison::new(&control, &regulars(f64::from(percent) / 100.0, 0), 1);
+            let interval = comparison.relative_lift_interval.unwrap();
+            assert!(interval.contains(comparison.relative_lift.unwrap()) && interval.width() < 0.05, "{interval:?}");
+            assert_eq!(interval.contains(0.0), comparison.verdict() == Verdict::Undecided, "{percent}");
+        }
     }
 
     #[test]

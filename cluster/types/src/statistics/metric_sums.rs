@@ -1,6 +1,6 @@
 //! The sums from which the mean and the variance of a per-user metric follow.
 
-use crate::codec::FieldSince34;
+use crate::codec::{FieldSince34, FieldSince35};
 use serde::{Deserialize, Serialize};
 use std::iter::Sum;
 use std::ops::{AddAssign, SubAssign};
@@ -9,6 +9,15 @@ use std::ops::{AddAssign, SubAssign};
 const UNITS_PER_ONE: f64 = 1e4;
 /// The largest magnitude of one user's value. The squares of 100 million such values still fit into the sums.
 const MAX_VALUE: f64 = 1e11;
+
+/// What is known of one user on one metric.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct UserObservation {
+    /// The user's total during the experiment.
+    pub value: f64,
+    /// A predictor of `value` that the user's arm cannot have affected, or 0 if there is none.
+    pub covariate: f64,
+}
 
 /// The number of users, and the sums of their values and of the squares of their values.
 ///
@@ -22,6 +31,21 @@ pub struct MetricSums {
     /// What [`MetricSums::cap_user`] has taken out of `sum`.
     #[serde(with = "FieldSince34::<4>")]
     excess: u64,
+    #[serde(with = "FieldSince35::<5>")]
+    covariate: CovariateSums,
+}
+
+/// The sums over the users' covariates. All are 0 if no user has one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct CovariateSums {
+    sum: i128,
+    sum_of_squares: i128,
+    /// The sum of the products of each user's covariate and value.
+    sum_of_products: i128,
+}
+
+fn to_units(value: f64) -> i128 {
+    i128::from((value.clamp(-MAX_VALUE, MAX_VALUE) * UNITS_PER_ONE).round() as i64)
 }
 
 impl MetricSums {
@@ -29,14 +53,30 @@ impl MetricSums {
     ///
     /// The value is rounded to four decimals and limited to ±10¹¹. NaN counts as 0.
     pub fn for_user(value: f64) -> MetricSums {
-        let units = i128::from((value.clamp(-MAX_VALUE, MAX_VALUE) * UNITS_PER_ONE).round() as i64);
-        MetricSums { user_count: 1, sum: units, sum_of_squares: units * units, excess: 0 }
+        MetricSums::for_observation(UserObservation { value, covariate: 0.0 })
     }
 
-    /// Makes a user who was added with `value` count with the lower `cap` in the mean and the variance.
-    pub fn cap_user(&mut self, value: f64, cap: f64) {
-        let original = MetricSums::for_user(value);
-        let capped = MetricSums::for_user(cap);
+    /// Like [`MetricSums::for_user`], for a user with a covariate, which is rounded and limited in the same way.
+    pub fn for_observation(observation: UserObservation) -> MetricSums {
+        let value = to_units(observation.value);
+        let covariate = to_units(observation.covariate);
+        MetricSums {
+            user_count: 1,
+            sum: value,
+            sum_of_squares: value * value,
+            excess: 0,
+            covariate: CovariateSums {
+                sum: covariate,
+                sum_of_squares: covariate * covariate,
+                sum_of_products: covariate * value,
+            },
+        }
+    }
+
+    /// Makes a user who was added as `original` count as the lower `capped` in the means and the variances.
+    pub fn cap_user(&mut self, original: UserObservation, capped: UserObservation) {
+        let original = MetricSums::for_observation(original);
+        let capped = MetricSums::for_observation(capped);
         *self -= original;
         *self += MetricSums { excess: u64::try_from(original.sum - capped.sum).unwrap_or_default(), ..capped };
     }
@@ -67,20 +107,47 @@ impl MetricSums {
         (self.sum as f64).powi(2) / self.sum_of_squares.max(1) as f64
     }
 
+    /// Returns the share of the values' sum of squares, from 0 to 1, that the best multiple of the covariates leaves
+    /// unexplained. Users who did nothing, before or during the experiment, do not change it.
+    pub fn unexplained_share(&self) -> f64 {
+        let scale = self.sum_of_squares.max(1) as f64 * self.covariate.sum_of_squares.max(1) as f64;
+        (1.0 - (self.covariate.sum_of_products as f64).powi(2) / scale).max(0.0)
+    }
+
     /// Returns the unbiased sample variance of the users' values, or 0 if there are fewer than two users.
     pub(super) fn variance(&self) -> f64 {
+        self.covariance_of(self.sum, self.sum, self.sum_of_squares).max(0.0)
+    }
+
+    /// Like [`MetricSums::mean`], for the covariates.
+    pub(super) fn covariate_mean(&self) -> f64 {
+        self.covariate.sum as f64 / UNITS_PER_ONE / self.user_count.max(1) as f64
+    }
+
+    /// Like [`MetricSums::variance`], for the covariates.
+    pub(super) fn covariate_variance(&self) -> f64 {
+        self.covariance_of(self.covariate.sum, self.covariate.sum, self.covariate.sum_of_squares).max(0.0)
+    }
+
+    /// Returns the unbiased sample covariance of the values and the covariates.
+    pub(super) fn covariance(&self) -> f64 {
+        self.covariance_of(self.sum, self.covariate.sum, self.covariate.sum_of_products)
+    }
+
+    fn covariance_of(&self, first_sum: i128, second_sum: i128, sum_of_products: i128) -> f64 {
         if self.user_count < 2 {
             return 0.0;
         }
-        // The sum of the squared deviations is `sum_of_squares - sum² / count`. In floating point this would
-        // cancel for large and similar values, so all of it but `remainder² / count` is computed with integers.
+        // The deviations' products add up to `sum_of_products - first_sum * second_sum / count`. In floating point this
+        // would cancel for large and similar values, so all but the remainders' product is computed with integers.
         let count = i128::from(self.user_count);
-        let whole_mean = self.sum / count;
-        let remainder = self.sum % count;
-        let whole_correction = whole_mean.saturating_mul(self.sum.saturating_add(remainder));
-        let around_whole_mean = self.sum_of_squares.saturating_sub(whole_correction);
-        let squared_deviations = around_whole_mean as f64 - (remainder as f64).powi(2) / count as f64;
-        squared_deviations.max(0.0) / (count - 1) as f64 / UNITS_PER_ONE.powi(2)
+        let first_remainder = first_sum % count;
+        let second_remainder = second_sum % count;
+        let whole_part = sum_of_products
+            .saturating_sub((first_sum / count).saturating_mul(second_sum))
+            .saturating_sub((second_sum / count).saturating_mul(first_remainder));
+        let fraction = first_remainder as f64 * second_remainder as f64 / count as f64;
+        (whole_part as f64 - fraction) / (count - 1) as f64 / UNITS_PER_ONE.powi(2)
     }
 }
 
@@ -90,6 +157,10 @@ impl AddAssign for MetricSums {
         self.sum = self.sum.saturating_add(other.sum);
         self.sum_of_squares = self.sum_of_squares.saturating_add(other.sum_of_squares);
         self.excess = self.excess.saturating_add(other.excess);
+        let covariate = &mut self.covariate;
+        covariate.sum = covariate.sum.saturating_add(other.covariate.sum);
+        covariate.sum_of_squares = covariate.sum_of_squares.saturating_add(other.covariate.sum_of_squares);
+        covariate.sum_of_products = covariate.sum_of_products.saturating_add(other.covariate.sum_of_products);
     }
 }
 
@@ -99,6 +170,10 @@ impl SubAssign for MetricSums {
         self.sum = self.sum.saturating_sub(other.sum);
         self.sum_of_squares = self.sum_of_squares.saturating_sub(other.sum_of_squares);
         self.excess = self.excess.saturating_sub(other.excess);
+        let covariate = &mut self.covariate;
+        covariate.sum = covariate.sum.saturating_sub(other.covariate.sum);
+        covariate.sum_of_squares = covariate.sum_of_squares.saturating_sub(other.covariate.sum_of_squares);
+        covariate.sum_of_products = covariate.sum_of_products.saturating_sub(other.covariate.sum_of_products);
     }
 }
 
@@ -138,6 +213,16 @@ mod tests {
             let sums = MetricSums::from_iter([1.0, 2.0, 4.0].map(|value| offset + value));
             assert!((sums.variance() - 7.0 / 3.0).abs() < 1e-12, "{offset}: {}", sums.variance());
         }
+    }
+
+    #[test]
+    fn the_covariance_of_large_and_similar_values_is_exact() {
+        let observe = |(value, covariate): (f64, f64)| {
+            MetricSums::for_observation(UserObservation { value: 1e10 + value, covariate: covariate - 1e10 })
+        };
+        let sums: MetricSums = [(1.0, 3.0), (2.0, 1.0), (4.0, 6.0)].into_iter().map(observe).sum();
+        assert!((sums.covariance() - 17.0 / 6.0).abs() < 1e-12, "{}", sums.covariance());
+        assert!((sums.covariate_variance() - 19.0 / 3.0).abs() < 1e-12, "{}", sums.covariate_variance());
     }
 
     #[test]

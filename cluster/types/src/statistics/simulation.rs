@@ -2,7 +2,7 @@
 //!
 //! Users differ widely in activity, enter the experiment on their first visit, and keep adding to their totals.
 
-use super::{ArmSize, MeanComparison, MetricSums, SampleRatioCheck, Verdict};
+use super::{ArmSize, MeanComparison, MetricSums, SampleRatioCheck, UserObservation, Verdict};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use std::f64::consts::TAU;
@@ -22,10 +22,18 @@ struct Traffic {
     value_spread: f64,
     /// The treatment's relative effect on the conversion rate.
     lift: f64,
+    /// The days before the experiment whose total is each user's covariate.
+    history_days: f64,
 }
 
-const CLICKS: Traffic =
-    Traffic { population: 1_000, treatment_share: 0.5, conversion_rate: 0.3, value_spread: 0.0, lift: 0.0 };
+const CLICKS: Traffic = Traffic {
+    population: 1_000,
+    treatment_share: 0.5,
+    conversion_rate: 0.3,
+    value_spread: 0.0,
+    lift: 0.0,
+    history_days: 0.0,
+};
 const REVENUE: Traffic = Traffic { conversion_rate: 0.01, value_spread: 1.5, ..CLICKS };
 
 /// The numbers of experiments in which something happened on at least one day, and the widths on the last day.
@@ -73,6 +81,18 @@ struct DailySums {
     treatment: MetricSums,
 }
 
+fn simulate_history(traffic: Traffic, visits_per_day: f64, random: &mut RandomSource) -> f64 {
+    let mut total = 0.0;
+    let mut time = 0.0;
+    while time < traffic.history_days {
+        time += random.waiting_time(visits_per_day * traffic.conversion_rate);
+        if time < traffic.history_days {
+            total += random.log_normal(traffic.value_spread);
+        }
+    }
+    total
+}
+
 fn simulate_experiment(traffic: Traffic, random: &mut RandomSource) -> [DailySums; DAY_COUNT] {
     let mut days = [DailySums::default(); DAY_COUNT];
     for _ in 0..traffic.population {
@@ -87,12 +107,12 @@ fn simulate_experiment(traffic: Traffic, random: &mut RandomSource) -> [DailySum
         if random.uniform() > conversion_rate {
             conversion_time += random.waiting_time(conversions_per_day);
         }
-        let mut total = 0.0;
-        let mut contribution = MetricSums::for_user(total);
+        let mut user = UserObservation { value: 0.0, covariate: simulate_history(traffic, visits_per_day, random) };
+        let mut contribution = MetricSums::for_observation(user);
         for (day, sums) in days.iter_mut().enumerate().skip(first_visit_time as usize) {
             while conversion_time < (day + 1) as f64 {
-                total += random.log_normal(traffic.value_spread);
-                contribution = MetricSums::for_user(total);
+                user.value += random.log_normal(traffic.value_spread);
+                contribution = MetricSums::for_observation(user);
                 conversion_time += random.waiting_time(conversions_per_day);
             }
             let arm = if is_treated { &mut sums.treatment } else { &mut sums.control };
@@ -143,6 +163,12 @@ fn check_aa_tests(experiment_count: usize, traffic: Traffic) {
 fn daily_looks_at_aa_tests_rarely_name_a_winner() {
     check_aa_tests(1_000, Traffic { population: 600, ..CLICKS });
     check_aa_tests(1_000, Traffic { population: 3_000, ..REVENUE });
+}
+
+#[test]
+fn daily_looks_at_adjusted_aa_tests_rarely_name_a_winner() {
+    check_aa_tests(1_000, Traffic { population: 300, history_days: 90.0, ..CLICKS });
+    check_aa_tests(1_000, Traffic { population: 1_000, history_days: 90.0, ..REVENUE });
 }
 
 #[test]

@@ -85,7 +85,8 @@ impl Customer {
     /// Enrolls a customer in the experiment, and stores their events in this order.
     pub(crate) fn new(events: impl IntoIterator<Item = Event>) -> Customer {
         let mut customer = Customer::default();
-        let enrollment = Enrollment { experiment: EXPERIMENT, arm: 0, enrolled_ms: 0 };
+        let enrollment =
+            Enrollment { experiment: EXPERIMENT, arm: 0, enrolled_ms: 0, earlier_outcome: Default::default() };
         customer.apply(UserCommand::Enroll { user_id: user_id(0), enrollment });
         for event in events {
             customer.send(event);

@@ -1,14 +1,19 @@
 //! Runs experiments in a simulated shop whose truth is known, through the state machine, attribution and statistics.
 
 use crate::support::{ALL_SLOTS, apply_users, event, hasher, user_id, user_shard};
-use docent_feedback::experiments::{CountContext, count_experiment, sample_traffic};
+use docent_feedback::EventInterpretation;
+use docent_feedback::activity::UserActivity;
+use docent_feedback::experiments::{CountContext, count_experiment, earlier_outcome, sample_traffic};
 use docent_placement::ExperimentHasher;
+use docent_placement::hash::fingerprint;
 use docent_shard::InMemoryView;
 use docent_types::UserId;
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::experiment::results::ArmCounts;
-use docent_types::experiment::{AttributionRules, CountRequest, Enrollment, ExperimentId, ExperimentMetric};
+use docent_types::experiment::{
+    AttributionRules, CountRequest, EarlierOutcome, Enrollment, ExperimentId, ExperimentMetric,
+};
 use docent_types::merge::{MergeLink, MergeStep};
 use docent_types::schema::Schema;
 use docent_types::statistics::{MeanComparison, Verdict};
@@ -58,7 +63,8 @@ impl Shopper {
     }
 
     fn into_commands(self, arm: usize) -> Vec<UserCommand> {
-        let enrollment = Enrollment { experiment: EXPERIMENT, arm, enrolled_ms: START_MS };
+        let enrollment =
+            Enrollment { experiment: EXPERIMENT, arm, enrolled_ms: START_MS, earlier_outcome: Default::default() };
         let mut commands = vec![UserCommand::Enroll { user_id: self.id, enrollment }];
         if !self.events.is_empty() {
             commands.push(UserCommand::Append { events: self.events, received_ms: START_MS + DAY_MS });
@@ -149,7 +155,7 @@ fn a_sample_of_traffic_counts_what_an_experiment_does_until_the_events_are_old()
     let schema = Schema::default();
     let sample_at = |counted_at_ms| {
         let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &|id| id };
-        sample_traffic(&user_shard(), &state, ALL_SLOTS, context).unwrap().backend.arms[0]
+        sample_traffic(&user_shard(), &state, ALL_SLOTS, context, true).unwrap().backend.arms[0]
     };
     let arms = count(&state);
     let mut expected = arms[NO_ROW];
@@ -171,9 +177,91 @@ fn a_merged_account_keeps_its_arm_and_counts_from_the_earlier_enrollment() {
         let link = MergeLink { visitor: user_id(1), account: user_id(0), merge_id: 1 };
         commands.push(UserCommand::Merge { link: link.clone(), step: MergeStep::Freeze });
         let profile = user_shard().user(&apply(&commands), &link.visitor).unwrap();
-        let enrollments = vec![Enrollment { experiment: EXPERIMENT, arm: NO_ROW, enrolled_ms: START_MS + offset_ms }];
+        let enrollments = vec![Enrollment {
+            experiment: EXPERIMENT,
+            arm: NO_ROW,
+            enrolled_ms: START_MS + offset_ms,
+            earlier_outcome: Default::default(),
+        }];
         let step = MergeStep::AcceptVisitor { profile, enrollments, backdates_enrollments };
         commands.push(UserCommand::Merge { link, step });
         assert_eq!(count(&apply(&commands))[ROW].total_revenue.total(), expected);
     }
+}
+
+/// Returns the outcome with which a user is enrolled at the start.
+fn outcome_at_start(state: &InMemoryView, user_id: &UserId) -> EarlierOutcome {
+    let schema = Schema::default();
+    let activity = UserActivity::read_all(&user_shard(), state, user_id, &schema).unwrap();
+    earlier_outcome(
+        &activity,
+        &rules(),
+        EventInterpretation { schema: &schema, now_ms: START_MS, products: &fingerprint },
+    )
+}
+
+#[test]
+fn the_earlier_outcome_has_90_days_of_clicks_and_of_purchases_less_their_refunds() {
+    let mut shopper = Shopper { id: user_id(0), events: Vec::new() };
+    shopper.add("purchase", 1, Some(500.0), START_MS - 91 * DAY_MS);
+    shopper.add("click", 2, None, START_MS - 9).recommendation_id = Some("list".into());
+    shopper.add("purchase", 2, Some(40.0), START_MS - 8);
+    shopper.add("refund", 2, Some(15.0), START_MS - 7);
+    shopper.add("purchase", 3, Some(7.0), START_MS - 6);
+    shopper.add("purchase", 4, Some(900.0), START_MS);
+    let outcome = outcome_at_start(&apply(&shopper.into_commands(ROW)), &user_id(0));
+    assert_eq!((outcome.click_count, outcome.purchase_count, outcome.revenue()), (1, 2, 32.0));
+}
+
+/// Simulates regular customers, whose spending the row raises by a tenth. Half of them come as visitors, and log in far
+/// more often where there is a row. That brings their account's earlier orders along.
+fn simulate_logins(seed: usize) -> InMemoryView {
+    let mut state = InMemoryView::default();
+    let mut log_index = 1;
+    let mut run = |state: &mut InMemoryView, command: UserCommand| {
+        apply_users(state, log_index, &[command], 1);
+        log_index += 1;
+    };
+    for number in 0..1_200 {
+        let name = format!("{seed}-{number}");
+        let mut random = blake3::Hasher::new().update(name.as_bytes()).finalize_xof();
+        let arm = usize::from(uniform(&mut random) < 0.5);
+        let is_visitor = uniform(&mut random) < 0.5;
+        let logs_in = is_visitor && uniform(&mut random) < if arm == ROW { 0.9 } else { 0.1 };
+        let habit = 20.0 + 80.0 * uniform(&mut random);
+        let spending = habit * (0.9 + 0.2 * uniform(&mut random)) * if arm == ROW { 1.1 } else { 1.0 };
+
+        let mut account = Shopper { id: UserId::new(name.as_str()).unwrap(), events: Vec::new() };
+        account.add("purchase", 1, Some(habit), START_MS - DAY_MS);
+        run(&mut state, UserCommand::Append { events: account.events.clone(), received_ms: START_MS });
+        let first_id = if is_visitor { UserId::new(format!("visitor-{name}")).unwrap() } else { account.id.clone() };
+        let earlier_outcome = outcome_at_start(&state, &first_id);
+        let enrollment = Enrollment { experiment: EXPERIMENT, arm, enrolled_ms: START_MS, earlier_outcome };
+        run(&mut state, UserCommand::Enroll { user_id: first_id.clone(), enrollment });
+
+        if logs_in {
+            let link = MergeLink { visitor: first_id, account: account.id.clone(), merge_id: number };
+            run(&mut state, UserCommand::Merge { link: link.clone(), step: MergeStep::Freeze });
+            let profile = user_shard().user(&state, &link.visitor).unwrap();
+            let step = MergeStep::AcceptVisitor { profile, enrollments: vec![enrollment], backdates_enrollments: true };
+            run(&mut state, UserCommand::Merge { link, step });
+        } else {
+            account.id = first_id;
+        }
+        let purchase = account.add("purchase", 2, Some(spending), START_MS + 1).clone();
+        run(&mut state, UserCommand::Append { events: vec![purchase], received_ms: START_MS + 1 });
+    }
+    state
+}
+
+#[test]
+fn the_adjusted_interval_covers_a_gain_of_a_tenth_although_one_arm_makes_visitors_log_in() {
+    let mut covered_count = 0;
+    for seed in 0..RUN_COUNT {
+        let arms = count(&simulate_logins(seed));
+        assert_eq!(arms[NO_ROW].user_count() + arms[ROW].user_count(), 1_200);
+        assert!(arms[ROW].total_revenue.unexplained_share() < 0.6, "{arms:?}");
+        covered_count += usize::from(compare_total_revenue(&arms).relative_lift_interval.unwrap().contains(0.1));
+    }
+    assert!(covered_count >= RUN_COUNT * 9 / 10, "{covered_count}");
 }

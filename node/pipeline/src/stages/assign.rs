@@ -95,8 +95,12 @@ pub(crate) async fn enroll(
     if resolved.enrollment != EnrollmentStatus::Eligible || is_unseen {
         return;
     }
-    let enrollment =
-        Enrollment { experiment: assignment.experiment.id, arm: assignment.arm, enrolled_ms: context.now_ms };
+    let enrollment = Enrollment {
+        experiment: assignment.experiment.id,
+        arm: assignment.arm,
+        enrolled_ms: context.now_ms,
+        earlier_outcome: resolved.earlier_outcome,
+    };
     let write = context.backend.enroll(resolved.shard, resolved.id.clone(), enrollment, context.partial_deadline(30));
     // The future is boxed so that the future of a request without an enrollment stays small.
     if let Err(error) = Box::pin(write).await {

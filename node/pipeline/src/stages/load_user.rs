@@ -11,7 +11,7 @@ use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, UserState, unexpected_shard_response};
 use docent_rules::filter::{ItemFilter, Predicate};
-use docent_types::experiment::EnrollmentStatus;
+use docent_types::experiment::{EarlierOutcome, EnrollmentStatus};
 use docent_types::merge::{MAX_REDIRECTS, too_many_redirects};
 use docent_types::query::{BasketEvent, QuerySubject, RecommendRequest};
 use docent_types::user::Consent;
@@ -59,6 +59,8 @@ pub(crate) struct ResolvedUser {
 
     /// The user's standing in the request's experiment.
     pub(crate) enrollment: EnrollmentStatus,
+    /// What to store with the enrollment of an eligible user.
+    pub(crate) earlier_outcome: EarlierOutcome,
 }
 
 /// The part of a user's state from which the next stage builds the query.
@@ -148,6 +150,7 @@ pub(crate) async fn load_user(
         earlier_purchases: state.earlier_purchases,
         attributes: state.attributes,
         enrollment: state.enrollment,
+        earlier_outcome: state.earlier_outcome,
     };
     let should_exclude_seen = state.consent.recommend && context.rules.options.include_seen != Some(true);
     let history = UserHistory {

@@ -147,7 +147,8 @@ mod tests {
             prediction: None,
             context: Default::default(),
         };
-        let enrollment = Enrollment { experiment: ExperimentId(1), arm: 1, enrolled_ms: 20 };
+        let enrollment =
+            Enrollment { experiment: ExperimentId(1), arm: 1, enrolled_ms: 20, earlier_outcome: Default::default() };
         apply(&mut view, UserCommand::Enroll { user_id: person(), enrollment });
         let users = shard().user(&view, &person()).unwrap().map(|user| User { last_erased_ms: None, ..user });
         apply(&mut view, UserCommand::ImportUsers { users: users.into_iter().collect(), restore_deleted: true });

@@ -341,7 +341,8 @@ mod tests {
         apply(&mut tx, expiry);
         assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 1, needed: 1, needed_for_expiry: Some(2) });
 
-        let enrollment = Enrollment { experiment: ExperimentId(1), arm: 0, enrolled_ms: 5 };
+        let enrollment =
+            Enrollment { experiment: ExperimentId(1), arm: 0, enrolled_ms: 5, earlier_outcome: Default::default() };
         apply(&mut tx, UserCommand::Enroll { user_id, enrollment });
         assert_eq!(read_purge_record(&tx).unwrap().needed, 2);
     }

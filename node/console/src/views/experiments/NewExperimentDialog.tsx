@@ -12,6 +12,7 @@ import { navigate } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
 import { ActionDialog, Button, type Choice, IconButton, Notice, SelectField, TextField } from "@/ui";
 import { BaselineButtons } from "./BaselineButtons";
+import { ForecastTable } from "./ForecastTable";
 import { METRIC_CHOICES } from "./wording";
 
 /** The server's limits on the arms of an experiment. */
@@ -159,6 +160,7 @@ export function NewExperimentDialog({ onClose }: { onClose(): void }) {
       <Notice tone={plan.error ? "warning" : "neutral"} title="How long it will need">
         {plan.error ? toSentence(plan.error.message) : (plan.data?.message ?? "Reading the recent traffic…")}
       </Notice>
+      {plan.data && !plan.error && <ForecastTable forecasts={plan.data.metrics ?? []} />}
       {plan.data?.warnings.map((warning) => (
         <Notice key={warning} tone="warning">
           {toSentence(warning)}

@@ -16,7 +16,7 @@ export function ResultsCard({ experiment }: { experiment: Experiment }) {
   return (
     <Card
       title="Results per user"
-      description="The true difference from the control lies within the interval with 95% confidence, however often you look."
+      description="The true difference from the control lies within the interval with 95% confidence, however often you look. It allows for what users did before they joined."
       isFlush
     >
       {[experiment.metric, ...otherMetrics].map((metric) => (

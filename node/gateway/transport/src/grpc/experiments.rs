@@ -1,6 +1,6 @@
 //! Converts experiments between their JSON types and the messages of `docent.v1`.
 
-use docent_api::experiment_plans::{ExperimentDuration, ExperimentPlan};
+use docent_api::experiment_plans::{ExperimentDuration, ExperimentPlan, MetricForecast};
 use docent_api::experiments::{
     ArmComparison, ArmMetric, ArmRequest, ConfidenceInterval, DifferenceDirection, Experiment, ExperimentArm,
     ExperimentHistoryPoint, ExperimentOutcome, ExperimentPhase, MetricDifference, StartExperimentRequest,
@@ -27,15 +27,22 @@ pub(super) fn decode_start_request(request: v1::StartExperimentRequest) -> Resul
 }
 
 pub(super) fn encode_plan(plan: ExperimentPlan) -> v1::ExperimentPlan {
-    let durations =
-        plan.durations.into_iter().map(|ExperimentDuration { lift, days }| v1::ExperimentDuration { lift, days });
     v1::ExperimentPlan {
-        durations: durations.collect(),
+        durations: encode_durations(plan.durations),
         message: plan.message,
         suggested_metric: plan.suggested_metric.name().to_owned(),
         suggested_trust_browsers: plan.suggested_trust_browsers,
         warnings: plan.warnings,
+        metrics: plan.metrics.into_iter().map(encode_forecast).collect(),
     }
+}
+
+fn encode_forecast(MetricForecast { metric, durations, interpretation }: MetricForecast) -> v1::MetricForecast {
+    v1::MetricForecast { metric: metric.name().to_owned(), durations: encode_durations(durations), interpretation }
+}
+
+fn encode_durations(durations: Vec<ExperimentDuration>) -> Vec<v1::ExperimentDuration> {
+    durations.into_iter().map(|ExperimentDuration { lift, days }| v1::ExperimentDuration { lift, days }).collect()
 }
 
 pub(super) fn encode_experiment(experiment: Experiment) -> v1::Experiment {

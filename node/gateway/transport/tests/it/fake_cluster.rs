@@ -194,6 +194,7 @@ pub(crate) fn user(id: &str, vector: Option<Vec<f32>>) -> (UserId, UserState) {
         fatigued: BTreeMap::new(),
         earlier_purchases: None,
         weighted_purchases: Vec::new(),
+        earlier_outcome: Default::default(),
         exposure: None,
     };
     (user_id(id), state)

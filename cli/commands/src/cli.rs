@@ -2,10 +2,10 @@
 
 use crate::collection_flag;
 use crate::commands::{
-    apply, audience, backup, collections, completions, connect, data_key, data_quality, demo, evaluate, experiments,
-    export, features, generate, import, imports, items, jobs, keys, manpages, models, placement, profile, purge,
-    recommend, recover, report, results, rows, scenario, schedule, schema, secret, status, train, tune, up, upgrade,
-    users, verify,
+    apply, audience, backup, check, collections, completions, connect, data_key, data_quality, demo, evaluate,
+    experiments, export, features, generate, import, imports, items, jobs, keys, manpages, models, placement, profile,
+    purge, recommend, recover, report, results, rows, scenario, schedule, schema, secret, setup, status, train, tune,
+    up, upgrade, users, verify,
 };
 use crate::database_flags::{ConnectDatabaseArgs, DatabaseFlags, DatabaseRows};
 use crate::error::{CliError, ExitStatusCode, Result};
@@ -41,6 +41,9 @@ enum CliCommand {
     Up(up::UpArgs),
     /// Run an end-to-end demo: start a cluster, import, train, recommend, kill a node, stop
     Demo(demo::DemoArgs),
+    /// Generate the secrets, settings and keys of a production cluster on machines
+    #[command(subcommand)]
+    Setup(setup::SetupCommand),
     /// Run one coordinator
     Coordinator(MemberArgs),
     /// Run one node
@@ -59,6 +62,8 @@ enum CliCommand {
     Token(secret::TokenCommand),
     /// Show members, shards, the live model and readiness
     Status(status::StatusArgs),
+    /// Say what a cluster lacks for production, such as backups, monitoring or a proxy
+    Check(check::ProductionCheckArgs),
     /// Create, list, limit or drop collections, which are independent catalogs
     #[command(subcommand)]
     Collections(collections::CollectionsCommand),
@@ -282,6 +287,8 @@ async fn dispatch(cli: Cli, binary: &dyn BinaryCommands) -> Result<()> {
         CliCommand::Secret(command) => secret::run_secret(flags, &command),
         CliCommand::Token(command) => secret::run_token(flags, &command).await,
         CliCommand::Status(args) => status::run(flags, &args).await,
+        CliCommand::Check(args) => check::run(flags, &args).await,
+        CliCommand::Setup(command) => setup::run(flags, &command).await,
         CliCommand::Keys(command) => keys::run(flags, &command).await,
         CliCommand::Nodes(command) => placement::run_nodes(flags, &command).await,
         CliCommand::Shards(command) => placement::run_shards(flags, &command).await,

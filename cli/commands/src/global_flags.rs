@@ -73,10 +73,18 @@ impl GlobalFlags {
     /// # Errors
     /// Fails if the timeout, the profile, an address, the CA or the key is invalid. No error quotes the key.
     pub fn cluster_client(&self) -> Result<ClusterClient> {
-        let timeout = match Duration::try_from_secs_f64(self.timeout) {
-            Ok(timeout) if !timeout.is_zero() => timeout,
-            _ => return Err(CliError::usage(format!("--timeout {}: must be more than 0 seconds", self.timeout))),
-        };
+        self.client_for(self.selected_target()?, self.collection()?)
+    }
+
+    /// Creates a client without a key for each address of the selected cluster.
+    pub(crate) fn anonymous_node_clients(&self) -> Result<Vec<ClusterClient>> {
+        let ClusterProfile { nodes, ca, .. } = self.selected_target()?;
+        let targets = nodes.into_iter().map(|node| ClusterProfile { nodes: vec![node], ca: ca.clone(), key: None });
+        targets.map(|target| self.client_for(target, None)).collect()
+    }
+
+    /// Returns the selected cluster with the CA and the key of the flags and the environment.
+    fn selected_target(&self) -> Result<ClusterProfile> {
         let mut target = self.select_cluster()?;
         if let Some(path) = self.ca_file.clone().or_else(|| variable(CA_FILE_VARIABLE).map(PathBuf::from)) {
             target.ca = Some(read_ca_file(&path)?);
@@ -87,13 +95,25 @@ impl GlobalFlags {
             key.parse::<ClientKey>().map_err(|error| CliError::usage(format!("{KEY_VARIABLE}: {error}")))?;
             target.key = Some(key);
         }
+        Ok(target)
+    }
 
+    /// Creates a client for `target`. Of the flags, only the timeout applies.
+    pub(crate) fn client_for(
+        &self,
+        target: ClusterProfile,
+        collection: Option<CollectionName>,
+    ) -> Result<ClusterClient> {
+        let timeout = match Duration::try_from_secs_f64(self.timeout) {
+            Ok(timeout) if !timeout.is_zero() => timeout,
+            _ => return Err(CliError::usage(format!("--timeout {}: must be more than 0 seconds", self.timeout))),
+        };
         // Only a profile that was edited by hand can fail here.
         let ca = target.ca.map(|pem| CaCertificates::from_pem(pem.as_bytes())).transpose();
         let ca = ca.map_err(|error| CliError::usage(format!("the profile's CA: {error}")))?;
         let key = target.key.map(|key| key.parse()).transpose();
         let key = key.map_err(|error| CliError::usage(format!("the profile's key: {error}")))?;
-        let options = ClientOptions::new(timeout).with_ca(ca).with_key(key).with_collection(self.collection()?);
+        let options = ClientOptions::new(timeout).with_ca(ca).with_key(key).with_collection(collection);
         Ok(ClusterClient::with_options(&target.nodes, options)?)
     }
 

@@ -8,7 +8,7 @@ use clap::{Arg, Args, Command};
 
 /// The headings of the help page, each with its commands in the order in which they are listed.
 pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
-    ("Run a cluster", &["demo", "up", "coordinator", "node", "config", "secret", "data-key", "token"]),
+    ("Run a cluster", &["demo", "up", "setup", "coordinator", "node", "config", "secret", "data-key", "token"]),
     (
         "Manage data",
         &["import", "imports", "connect", "data-quality", "export", "schema", "users", "items", "generate"],
@@ -36,6 +36,7 @@ pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
         "Operate a cluster",
         &[
             "status",
+            "check",
             "collections",
             "apply",
             "keys",
@@ -52,10 +53,12 @@ pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Set up your shell", &["profile", "completions", "manpages"]),
 ];
 
-/// The commands that are not clients of a running cluster, except for `config export`.
+/// The commands that are not clients of a running cluster, except for `config export`, and for `setup connect`, which
+/// finds its cluster in a directory.
 pub(crate) const LOCAL_COMMANDS: &[&str] = &[
     "demo",
     "up",
+    "setup",
     "coordinator",
     "node",
     "config",

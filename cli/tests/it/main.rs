@@ -9,6 +9,7 @@ mod import_inputs;
 mod import_queries;
 mod json_messages;
 mod reference;
+mod setup;
 
 use std::path::Path;
 use std::process::{Command, Output};

@@ -95,4 +95,5 @@ fn the_rehearsal_for_production_requires_a_key_and_restores_a_backup() {
     let output = run_recipe("production");
     output.assert_has("key", &["\"accepted\"", "\"unauthenticated\""]);
     output.assert_has("backup", &["backups/first is restorable"]);
+    output.assert_has("check", &["not ready for production: backups, model, monitoring, redundancy"]);
 }

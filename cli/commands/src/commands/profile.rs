@@ -47,13 +47,18 @@ pub fn run(flags: &GlobalFlags, command: &ProfileCommand) -> Result<()> {
     }
 }
 
-/// Stores only what the flags give. A forgotten environment variable could otherwise redirect a stored key.
-fn set(flags: &GlobalFlags, name: &str) -> Result<()> {
+pub(super) fn check_name(name: &str) -> Result<()> {
     let has_valid_characters = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
     if !has_valid_characters || !(1..=MAX_NAME_CHARS).contains(&name.len()) {
         let rule = format!("1 to {MAX_NAME_CHARS} letters, digits, dots, hyphens and underscores");
         return Err(CliError::usage(format!("a profile's name must have {rule}")));
     }
+    Ok(())
+}
+
+/// Stores only what the flags give. A forgotten environment variable could otherwise redirect a stored key.
+fn set(flags: &GlobalFlags, name: &str) -> Result<()> {
+    check_name(name)?;
     for node in &flags.nodes {
         NodeAddress::parse(node, false)?;
     }
@@ -158,7 +163,7 @@ impl ProfileSummary {
     }
 }
 
-fn key_id(key: &str) -> String {
+pub(super) fn key_id(key: &str) -> String {
     ApiKeySecret::parse(key).map_or_else(|| "unknown".to_owned(), |key| key.id().to_string())
 }
 

@@ -87,7 +87,7 @@ fn not_ready_error(state: &v1::Cluster) -> CliError {
         .with_hint("wait for it with `docent status --wait`; the members' logs give details")
 }
 
-async fn wait_until_ready(cluster: &ClusterClient, timeout: Duration) -> Result<v1::Cluster> {
+pub(super) async fn wait_until_ready(cluster: &ClusterClient, timeout: Duration) -> Result<v1::Cluster> {
     let deadline = Instant::now() + timeout;
     let mut progress = ProgressReporter::new("waiting", 0);
     loop {

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod apply_file;
+mod check;
 mod cli;
 mod demo;
 mod diversity_metrics;

@@ -14,16 +14,27 @@ from systems import Machine, Network, Root, eventually, temporary_directory
 UNITS = "docent-coordinator docent-node"
 # On systemd-analyze's scale, on which a unit without restrictions has 96.
 MAX_EXPOSURE = 20
+PUBLIC_NAME = "docent.shop.example"
+STEPS = ["deb", "create", "copy", "start", "proxy", "connect", "monitoring", "check"]
 
 
 def prepare_server_root(cleanup: ExitStack) -> Root:
-    """Returns a root with systemd, ssh between its copies, and the packages that the tarball declares."""
+    """Returns a root with systemd, ssh between its copies, a public certificate, and the guide's packages."""
     root = Root(minimal_debian(), cleanup)
     declared = re.search(r"^  (libc6 .*)$", tarball_readme(), re.MULTILINE)[1]
     root.shell(f"""
         apt-get update
         apt-get satisfy 'systemd, dbus, openssh-server, procps, {declared}'
+        apt-get install nginx prometheus curl ca-certificates
         apt-get clean
+        systemctl disable prometheus
+        openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key \\
+          -out /usr/local/share/ca-certificates/ca.crt
+        openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={PUBLIC_NAME} -keyout public.key -out public.crt \\
+          -CA /usr/local/share/ca-certificates/ca.crt -CAkey ca.key \\
+          -addext subjectAltName=DNS:{PUBLIC_NAME} -addext basicConstraints=CA:FALSE
+        update-ca-certificates
+        echo 10.0.0.11 {PUBLIC_NAME} >>/etc/hosts
         ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519
         cp .ssh/id_ed25519.pub .ssh/authorized_keys
         echo 'StrictHostKeyChecking no' >.ssh/config
@@ -62,18 +73,20 @@ class SystemdClusterTest(unittest.TestCase):
             copy_package(TARBALL, machine.path)
             machine.shell(install_step("tarball"))
 
-        cls.operator.shell(install_step("secrets"))
-        for number, server in enumerate(cls.servers, start=1):
-            server.shell(install_step("settings"))
-            server.shell(f"""
-                sed -i -e '/listen = /s/10.0.0.11/{server.address}/' -e 's/^id = 1/id = {number}/' \\
-                  -e 's/rack-1/rack-{number}/' -e 's/^# backup_dir/backup_dir/' /etc/docent/*.toml
-                chown docent: /var/backups/docent
-                echo DOCENT_COORDINATOR__BACKUP_INTERVAL_S=86400 >/etc/docent/coordinator.env
-            """)
+        cls.operator.shell("systemctl start prometheus")
+
+        cls.operator.shell(install_step("create"))
+        cls.operator.shell(install_step("copy"))
+        for server in cls.servers:
             server.shell(install_step("start"))
         cls.operator.shell(install_step("connect"))
-        cls.operator.shell("umask 077; docent keys bootstrap --secret-file secret >admin.key")
+        cls.missing_before_proxy = cls.missing_steps()
+        for server in cls.servers:
+            server.shell(install_step("proxy"))
+        cls.operator.shell(install_step("monitoring"))
+        # A second run renews the admin key.
+        assert "revoked the previous admin key" in cls.operator.shell(install_step("connect"))
+        cls.operator.shell("cp production/ca.pem .; docent keys bootstrap --secret-file production/secret >admin.key")
 
         cls.wait_until_healthy()
         for step in ["data", "import", "train"]:
@@ -90,12 +103,74 @@ class SystemdClusterTest(unittest.TestCase):
 
         eventually(check)
 
+    @classmethod
+    def missing_steps(cls) -> list[str]:
+        printed = cls.operator.shell(f"{install_step('check').strip()} --output json 2>/dev/null || true")
+        return [result["name"] for result in json.loads(printed)["results"] if result["outcome"] == "missing"]
+
+    def public_status(self, arguments: str) -> str:
+        """Returns the HTTP status of a request with an admin key, so that only the proxy can refuse it."""
+        return self.operator.shell(
+            f"""curl -sS -o /dev/null -w '%{{http_code}}' --path-as-is -H "Authorization: Bearer $(cat admin.key)" \\
+            {arguments}"""
+        )
+
     def tearDown(self):
         self.wait_until_healthy()
         for server in self.servers:
             log = server.shell("journalctl --unit='docent-*'")
             self.assertIn("node started", log)
             self.assertEqual(re.findall(r".*(?:not permitted|Permission denied|Read-only file system).*", log), [])
+
+    def test_the_guide_has_at_most_ten_commands(self):
+        script = "".join(install_step(name) for name in STEPS).replace("\\\n", "")
+        self.assertLessEqual(len(script.splitlines()), 10)
+
+    def test_the_check_names_the_steps_that_were_left_out_until_all_are_done(self):
+        self.assertEqual(self.missing_before_proxy, ["proxy", "backups", "monitoring", "model"])
+        eventually(lambda: self.operator.shell(install_step("check")))
+        printed = self.operator.shell(
+            "! SSL_CERT_FILE=ca.pem docent check --public-url https://10.0.0.11:7501 --output json"
+        )
+        for finding in ["7501/ is open to the public", "v1/keys is open to the public", "without being limited"]:
+            self.assertIn(finding, printed)
+
+    def test_the_proxy_passes_neither_the_console_nor_an_administrative_route(self):
+        eventually(lambda: self.assertEqual(self.public_status(f"https://{PUBLIC_NAME}/v1/popular"), "200"))
+        for path in ["", "sign-in.json", "metrics", "v1/cluster", "v1/keys", "v1/users/ada", "v1/users/ada/events"]:
+            self.assertEqual(self.public_status(f"https://10.0.0.11:7501/{path} --cacert ca.pem"), "200", path)
+            self.assertEqual(self.public_status(f"https://{PUBLIC_NAME}/{path}"), "404", path)
+        with_fragment = f"--request-target '/v1/users/ada#/buy-again' https://{PUBLIC_NAME}"
+        self.assertEqual(self.public_status(with_fragment), "404")
+        self.assertEqual(self.public_status(f"-X POST https://{PUBLIC_NAME}/v1/purge"), "404")
+
+    def test_a_page_gets_its_rows_through_the_proxy_while_a_node_is_killed(self):
+        self.operator.shell("docent keys create --publishable --origin https://shop.example >page.key")
+        # The pause keeps the page within the proxy's limit.
+        page_view = f"""
+            sleep 0.1
+            curl -sS --fail-with-body https://{PUBLIC_NAME}/v1/recommend:rows -H 'Origin: https://shop.example' \\
+              -H "Authorization: Bearer $(cat page.key)" --json '{{"user_id": "abc", "rows": [{{"n": 2}}]}}'
+            echo
+        """
+        eventually(lambda: self.operator.shell(page_view))
+        kill = "ssh root@10.0.0.12 systemctl kill --signal=KILL docent-node"
+        printed = self.operator.shell(f"""
+            (sleep 1; {kill}) >/dev/null 2>&1 &
+            for _ in $(seq 50); do {page_view} done
+            wait $!
+        """)
+        self.assertEqual(len(printed.splitlines()), 50)
+        for line in printed.splitlines():
+            self.assertEqual(len(json.loads(line)["results"][0]["answer"]["items"]), 2, line)
+
+    def test_prometheus_scrapes_every_member_and_has_the_alert_rules(self):
+        def count_targets():
+            answer = json.loads(self.operator.shell("curl -sS 'localhost:9090/api/v1/query?query=sum(up)'"))
+            self.assertEqual([series["value"][1] for series in answer["data"]["result"]], ["6"])
+
+        eventually(count_targets)
+        self.assertIn("DocentNoWrites", self.operator.shell("curl -sS localhost:9090/api/v1/rules"))
 
     def test_systemd_accepts_the_units_and_rates_them_as_hardened(self):
         for server in [self.deb_server, self.tarball_server]:

@@ -27,7 +27,8 @@ class MinimalDebianTest(unittest.TestCase):
         cls.root = Root(minimal_debian(), cls.enterClassContext(ExitStack()))
         copy_package(DEB, cls.root.path)
         cls.root.shell("apt-get update")
-        cls.root.shell(install_step("deb"))
+        # The libraries that nginx needs could hide one that the package fails to declare.
+        cls.root.shell(install_step("deb").replace(" nginx", ""))
         # This comes first, because the tools below bring libraries that the package might have forgotten to declare.
         cls.root.shell("docent --version; docent-chaos --version")
         cls.root.shell("apt-get install curl man-db bash-completion zsh fish")

@@ -58,6 +58,15 @@ impl ModelBasis {
             ModelBasis::Ratings => 1.0,
         }
     }
+
+    /// Returns false for a weight that keeps its prior mean. Two weights take the exposure out of a model's scores, and
+    /// ratings have none. Popularity is net of dislikes, so a negative weight would demote just the items that please.
+    fn is_fitted(self, feature: ClickFeature) -> bool {
+        match self {
+            ModelBasis::Likes { .. } => true,
+            ModelBasis::Ratings => !matches!(feature, ClickFeature::ModelScore | ClickFeature::Popularity),
+        }
+    }
 }
 
 /// What is assumed about one weight before any list was clicked.
@@ -231,7 +240,10 @@ impl ClickModel {
             Some(_) => (1.0 - trust) * HALF_WEIGHT_CONVERSIONS / (HALF_WEIGHT_CONVERSIONS + conversions),
             None => 1.0,
         };
-        let priors = weight_priors(trust, observed_ignored_weight(sums), observed_position_bias(catalog));
+        let mut priors = weight_priors(trust, observed_ignored_weight(sums), observed_position_bias(catalog));
+        for prior in priors.iter_mut().filter(|prior| !basis.is_fitted(prior.feature)) {
+            prior.range = f64::from(prior.mean)..=f64::from(prior.mean);
+        }
         let weights = fit_weights(sums, &priors, click_share);
         let examination = Examination::new(rounded(1.0 + weights[ClickFeature::Position]) - 1.0);
         let group_rates =

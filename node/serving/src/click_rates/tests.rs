@@ -124,7 +124,7 @@ fn a_few_impressions_or_impressions_without_clicks_change_no_list() {
     for (users, probability) in [(50, 0.5), (500, 0.0)] {
         let mut site = Site::default();
         site.add_users(users, true, 1, 1, probability);
-        assert!(ClickModel::fit(&site.catalog, 0.0, None).is_none());
+        assert!(ClickModel::fit(&site.catalog, ModelBasis::Likes { organic_count: 0.0 }, None).is_none());
     }
 }
 
@@ -224,10 +224,17 @@ fn a_few_clicks_move_an_item_only_if_the_model_is_not_trusted() {
 }
 
 #[test]
-fn a_model_that_follows_ratings_keeps_its_weight_although_lists_have_caused_all_likes() {
-    let site = Site { conversion_rate: 0.0, ..shop(0.0) };
-    let weight = |basis| ClickModel::fit(&site.catalog, basis, None).unwrap().weights[ClickFeature::ModelScore];
-    assert_eq!([ModelBasis::Likes { organic_count: 0.0 }, ModelBasis::Ratings].map(weight), [0.5, 1.0]);
+fn only_a_model_that_follows_ratings_keeps_its_weight_where_its_own_lists_seem_to_refute_it() {
+    let mut site = Site::default();
+    site.add_users(200, true, 1, 1, 0.1);
+    let served_weights = site.model().weights;
+    for _ in 0..2_000 {
+        site.add_list(TODAY, served_weights, &ClickVector::default());
+    }
+    let weights = |basis| ClickModel::fit(&site.catalog, basis, None).unwrap().weights;
+    assert!(weights(ModelBasis::Likes { organic_count: 0.0 })[ClickFeature::ModelScore] < 0.3);
+    let with_ratings = weights(ModelBasis::Ratings);
+    assert_eq!([with_ratings[ClickFeature::ModelScore], with_ratings[ClickFeature::Popularity]], [1.0, 0.0]);
 }
 
 #[test]

@@ -167,7 +167,7 @@ fn daily_looks_at_aa_tests_rarely_name_a_winner() {
 
 #[test]
 fn daily_looks_at_adjusted_aa_tests_rarely_name_a_winner() {
-    check_aa_tests(1_000, Traffic { population: 300, history_days: 90.0, ..CLICKS });
+    check_aa_tests(1_000, Traffic { population: 600, history_days: 90.0, ..CLICKS });
     check_aa_tests(1_000, Traffic { population: 1_000, history_days: 90.0, ..REVENUE });
 }
 

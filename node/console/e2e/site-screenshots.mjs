@@ -74,6 +74,7 @@ async function takePictures() {
     await save(`console-${name}`, page);
   }
   await save("console-results", page.getByRole("region", { name: "Results", exact: true }));
+  await save("console-revenue", page.getByRole("region", { name: "By scenario" }));
 
   await tab.drop(join(dataDir, "orders.csv"), page.getByRole("heading", { level: 1 }));
   await page.getByLabel("The file holds").waitFor();

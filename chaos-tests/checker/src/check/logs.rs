@@ -74,6 +74,7 @@ const EXPECTED_LOG_LINES: &[(&str, LogLineCause)] = &[
     ("cannot read the free disk space", DISK_FAULTS),
     ("state was not flushed; it is rebuilt from the journal", DISK_FAULTS),
     ("could not write the cluster metadata file", DISK_FAULTS),
+    ("could not store the time; deletions may be late after a restart", WRITE_FAILURES),
     ("the state store has failed; the next start", CORRUPTION_FAULTS),
     ("the state store failed before the restart but is intact", CORRUPTION_FAULTS),
     ("cannot write the corruption marker of the state store", CORRUPTION_FAULTS),

@@ -40,6 +40,8 @@ pub(super) struct PhaseRunner<'a> {
     last_polled: Instant,
     served: BTreeMap<GroupName, bool>,
     roles: ClusterRoles,
+    /// The groups that a poll has seen with a leader since healing, each with the name of its collection.
+    led_groups: BTreeSet<(&'static str, GroupName)>,
 }
 
 /// Wraps a backend to record when each injection started and finished, and to report it to the gateway tracker.
@@ -135,6 +137,7 @@ impl<'a> PhaseRunner<'a> {
             last_polled: Instant::now(),
             served: BTreeMap::new(),
             roles: ClusterRoles::default(),
+            led_groups: BTreeSet::new(),
         }
     }
 
@@ -314,6 +317,7 @@ impl<'a> PhaseRunner<'a> {
                 history_writer.record_observation(Observation::Served { group, is_served });
             }
         }
+        self.led_groups.extend(led_groups(history_writer.collection, &roles));
         if roles != self.roles {
             history_writer.record_observation(Observation::Roles { roles: roles.clone() });
             self.roles = roles;
@@ -329,7 +333,7 @@ impl<'a> PhaseRunner<'a> {
     }
 
     /// Records the nodes' roles in the collections other than the default one, which the backend does not poll.
-    fn record_roles_in_other_collections(&self) {
+    fn record_roles_in_other_collections(&mut self) {
         for history_writer in self.clients[1..].iter().map(|clients| clients.history_writer) {
             let collection = history_writer.collection;
             let Ok(cluster) = self.topology(collection) else { continue };
@@ -337,6 +341,7 @@ impl<'a> PhaseRunner<'a> {
             for (member, gateway) in self.injector.gateway_tracker.usable() {
                 roles.members.push(cluster.node_role(collection, member, &gateway.addr, true));
             }
+            self.led_groups.extend(led_groups(collection, &roles));
             history_writer.record_observation(Observation::Roles { roles });
         }
     }
@@ -355,6 +360,7 @@ impl<'a> PhaseRunner<'a> {
         let mut last_reason = String::new();
         // Forget the roles, so that the next poll records them again. The checkers need the leaders after healing.
         self.roles = ClusterRoles::default();
+        self.led_groups.clear();
         while start.elapsed() < duration && !self.is_cancelled() {
             self.poll_if_due();
             self.record_roles_in_other_collections();
@@ -389,6 +395,11 @@ impl<'a> PhaseRunner<'a> {
         if let Some(shard) = cluster.shards.iter().find(|shard| shard.leader.is_none()) {
             return Some(format!("{} has no leader", shard.id));
         }
+        // The checker needs the leader's own report, and a busy node can miss a poll.
+        let collection = clients.history_writer.collection.name;
+        if let Some(shard) = cluster.shards.iter().find(|shard| !self.led_groups.contains(&(collection, shard.id))) {
+            return Some(format!("no node has reported that it leads {}", shard.id));
+        }
         if let Some(shard) = cluster.shards.iter().find(|shard| shard.active_move.is_some()) {
             return Some(format!("a replica of {} is still moving", shard.id));
         }
@@ -415,6 +426,12 @@ impl<'a> PhaseRunner<'a> {
         }
         None
     }
+}
+
+/// Returns the groups that a running member leads, each with the name of `collection`.
+fn led_groups(collection: CheckedCollection, roles: &ClusterRoles) -> impl Iterator<Item = (&'static str, GroupName)> {
+    let running_members = roles.members.iter().filter(|role| role.is_up);
+    running_members.flat_map(|role| &role.leads).map(move |group| (collection.name, *group))
 }
 
 fn is_idle(clients: &WorkloadRunner<'_>) -> bool {

@@ -144,5 +144,7 @@ pub use error::{Error, ErrorKind, Result};
 pub use id::{ClusterId, EventId, ItemId, NodeId, ReplicaId, UserId};
 pub use shard::{Keyspace, LogPosition, SLOTS, ShardId, Slot, SlotRange};
 
+/// The length of an hour in milliseconds.
+pub const HOUR_MS: i64 = 3_600_000;
 /// The length of a day in milliseconds. Unix time has no leap seconds.
 pub const DAY_MS: i64 = 86_400_000;

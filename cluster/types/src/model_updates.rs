@@ -3,19 +3,18 @@
 //! The planner, the status and the problem `model_outdated` all read [`CollectionState::model_update_status`], so they
 //! cannot disagree. Applying a command never depends on that function, so a release may change its rules.
 
-use crate::DAY_MS;
 use crate::collection::CollectionState;
 use crate::experiment::{ArmModel, ExperimentDefinition};
 use crate::import::ImportEntry;
 use crate::metadata::{ClusterMetadata, JobState, RegisteredModel, TrainingJob};
 use crate::schedule::ACCEPTED_EVENTS_METRIC;
+use crate::{DAY_MS, HOUR_MS};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// The first format in which these rules hold. Until then, [`CollectionState::is_daily_training_due`] decides.
 pub const MODEL_UPDATES_FORMAT: u8 = 35;
 
-const HOUR_MS: i64 = 3_600_000;
 /// A model of this age is a problem if it has not read all events, and something hinders its replacement.
 const OUTDATED_AGE_MS: i64 = 3 * DAY_MS;
 /// A model of this age is replaced even without new events, so that erasures and opt-outs reach it within a week.

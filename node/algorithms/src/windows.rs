@@ -9,13 +9,12 @@ use docent_model::arithmetic::log_scale;
 use docent_placement::hash::fingerprint;
 use docent_train::SLOTS_PER_VIRTUAL_WORKER;
 use docent_train::timeline::UserTimelines;
-use docent_types::DAY_MS;
 use docent_types::item::Item;
 use docent_types::schema::feature::{FeatureMeasure, FeatureScope, WindowFeature, WindowFeatures};
+use docent_types::{DAY_MS, HOUR_MS};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-const HOUR_MS: i64 = 3_600_000;
 /// The number of a user's most recent likes that are used. It is bounded because every request reads them.
 pub(crate) const MAX_WINDOW_LIKES: usize = 1_024;
 /// The maximum number of an item's categories or tags that one feature uses.

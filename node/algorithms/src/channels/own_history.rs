@@ -1,10 +1,10 @@
 //! Summarizes when and how often a user liked each of their items, in terms of their visits.
 
 use docent_feedback::Interaction;
+use docent_types::HOUR_MS;
 use docent_types::visit::{EventMoment, VISIT_TIMEOUT_MS, visit_numbers};
 use serde::{Deserialize, Serialize};
 
-const HOUR_MS: f32 = 3_600_000.0;
 /// The weight of a visit relative to the next newer one.
 const VISIT_DECAY: f32 = 0.85;
 
@@ -106,15 +106,16 @@ impl ItemVisits {
 }
 
 fn hours_between(earlier_ms: i64, later_ms: i64) -> f32 {
-    later_ms.saturating_sub(earlier_ms) as f32 / HOUR_MS
+    later_ms.saturating_sub(earlier_ms) as f32 / HOUR_MS as f32
 }
 
 /// Returns the hours between a user's last like and a request, or 0 if the visit continues. They are rounded down to a
 /// power of the square root of 2, so that a repeated request gets the same list.
 pub(crate) fn idle_hours(last_ms: i64, request_ms: i64) -> f32 {
     let exact = hours_between(last_ms, request_ms);
-    let steps =
-        std::iter::successors(Some(VISIT_TIMEOUT_MS as f32 / HOUR_MS), |hours| Some(hours * std::f32::consts::SQRT_2));
+    let steps = std::iter::successors(Some(VISIT_TIMEOUT_MS as f32 / HOUR_MS as f32), |hours| {
+        Some(hours * std::f32::consts::SQRT_2)
+    });
     steps.take_while(|hours| *hours <= exact).last().unwrap_or(0.0)
 }
 

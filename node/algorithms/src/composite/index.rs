@@ -7,7 +7,7 @@ use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
 use super::query::ContentPayload;
 use super::query_encoding::{decode_shared_query, encode_query, find_query_time};
-use super::serving_model::CONTENT_UNIT;
+use super::serving_model::COSINE_UNIT;
 use super::similarity::fitted::PairFeatures;
 use super::similarity::{SimilarityScore, complement_discount};
 use crate::channels::sequence::SequenceModel;
@@ -557,7 +557,7 @@ fn best_first(a: &(&Arc<str>, f32), b: &(&Arc<str>, f32)) -> Ordering {
 /// and its number of likes, which a single user can change.
 fn anonymous_similarity(scores: &ChannelScores) -> f32 {
     let pairs = complement_discount(scores) * features::log_scale(scores.graph, features::graph::UNIT);
-    pairs + features::log_scale(scores.content, CONTENT_UNIT)
+    pairs + features::log_scale(scores.content, COSINE_UNIT)
 }
 
 /// Adds the candidates of `lists` to `numbers`, which stays sorted and free of duplicates.

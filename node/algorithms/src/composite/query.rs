@@ -19,7 +19,7 @@ use docent_serving::algorithm::{RowsByItem, ServingModel, UserFeedback};
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::{EncodedContext, HOUR_KEY, WEEKDAY_KEY, WEEKDAYS};
 use docent_types::schema::attribute::AttributeType;
-use docent_types::{ItemId, Result};
+use docent_types::{HOUR_MS, ItemId, Result};
 use std::cmp::Reverse;
 
 /// The weight of a like relative to the next newer one.
@@ -40,7 +40,6 @@ const MAX_LIKES_WITH_ALL_TERMS: usize = 3;
 const MAX_LOCATIONS: usize = 16;
 /// The number of the latest visit's items whose orders are used.
 const MAX_VISIT_ITEMS: usize = 32;
-const HOUR_MS: i64 = 3_600_000;
 
 /// What an item shard returns about an item in a user's history.
 pub(super) struct ContentPayload<'a> {

@@ -23,10 +23,9 @@ use docent_types::context::{LOCATION_KEY, RequestContext};
 use docent_types::{ItemId, Result};
 use std::sync::Arc;
 
-/// The unit of content similarity where it is added to the scores of other channels without a ranker.
-pub(super) const CONTENT_UNIT: f32 = 0.1;
-/// The same for the sequence model's score, which is a cosine.
-const SEQUENCE_UNIT: f32 = 0.1;
+/// The unit of a cosine, such as the content similarity or the sequence model's score, where it is added to the scores
+/// of other channels without a ranker.
+pub(super) const COSINE_UNIT: f32 = 0.1;
 
 /// A version of a composite model.
 #[derive(Debug)]
@@ -204,7 +203,7 @@ impl CandidateEvidence<'_> {
             ]);
         }
 
-        let units = [graph::UNIT, transitions_long_term::UNIT, ials::SCORE_UNIT, SEQUENCE_UNIT, CONTENT_UNIT];
+        let units = [graph::UNIT, transitions_long_term::UNIT, ials::SCORE_UNIT, COSINE_UNIT, COSINE_UNIT];
         let mut scales = Vec::with_capacity(units.len());
         for (channel, unit) in units.into_iter().enumerate() {
             let score: f32 = parts_by_like.iter().map(|parts| parts[channel]).sum();

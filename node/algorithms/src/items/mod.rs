@@ -14,7 +14,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-const DAY_MS: f32 = 86_400_000.0;
 /// Stands for a number in subsets that has not been looked up yet.
 const UNKNOWN_SUBSET_NUMBER: u32 = u32::MAX;
 
@@ -83,7 +82,7 @@ impl ItemEntry {
 
     /// Returns the days since the item became available, which are above 0, or `None` if it has no date.
     pub(crate) fn age_days(&self, now_ms: i64) -> Option<f32> {
-        Some(now_ms.saturating_sub(self.availability.as_ref()?.start).max(1) as f32 / DAY_MS)
+        Some(now_ms.saturating_sub(self.availability.as_ref()?.start).max(1) as f32 / docent_types::DAY_MS as f32)
     }
 
     /// Returns true if the item has a date, and is not yet or no longer available.

@@ -5,7 +5,7 @@
 
 use super::features::FeatureInput;
 use super::rating_weight::{RatingPrior, fit_rating_weight};
-use super::{FittedRanker, ModelRanker, ReplayedUser};
+use super::{FittedRanker, ModelRanker, NEGLIGIBLE_NDCG_SHARE, ReplayedUser};
 use crate::channels::vectors::VectorChannel;
 use docent_model::blend::search::{BlendExample, BlendWeightSearch, NdcgGain, SIGNIFICANCE_STANDARD_ERRORS};
 use docent_model::blend::{Blend, BlendChannel, ChannelWeights, ScoreTransform, TopScoreStats};
@@ -37,11 +37,6 @@ pub(super) const UNUSED_CHANNEL: BlendChannel =
 /// Weights with which the two models only order the items that are equally popular.
 const MOSTLY_POPULARITY: [ChannelWeights; SCORE_COUNT] =
     [ChannelWeights { base: 1e-3, slope: 0.0 }, ChannelWeights { base: 1e-3, slope: 0.0 }, FULL_WEIGHT];
-/// The share of the initial weights' NDCG that fitted weights must gain beyond doubt to replace them.
-///
-/// The initial weights did well on six data sets, and a holdout is never quite like later traffic. Weights that gain
-/// less than this on the holdout can lose more than this afterwards, and would come and go between retrainings.
-const MIN_RELATIVE_GAIN: f64 = 0.02;
 
 /// Returns a candidate's raw scores. The blend itself converts them to a common scale.
 pub(super) fn features(input: &FeatureInput<'_>) -> FeatureVector {
@@ -252,7 +247,7 @@ fn required_gain(initial: &Blend, halves: &[Vec<BlendExample>; 2]) -> f64 {
     let examples = halves.iter().flatten();
     let example_count = examples.clone().count().max(1);
     let ndcg_sum: f64 = examples.map(|example| example.ndcg(&initial_weights, NDCG_CUTOFF)).sum();
-    MIN_RELATIVE_GAIN * ndcg_sum / example_count as f64
+    NEGLIGIBLE_NDCG_SHARE * ndcg_sum / example_count as f64
 }
 
 /// Returns true if the lower confidence bound of `gain` lies above `margin`.

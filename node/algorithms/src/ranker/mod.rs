@@ -45,6 +45,12 @@ use features::ExtraFeature;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// A difference of this share of the NDCG on a holdout does not decide between two models.
+///
+/// A holdout is never quite like later traffic. Weights that gain less than this on it can lose more than this
+/// afterwards, and would come and go between retrainings.
+const NEGLIGIBLE_NDCG_SHARE: f64 = 0.02;
+
 /// The kind of ranker that a preset fits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RankerKind {

@@ -2,7 +2,7 @@
 //! whether lists still have what users go on to choose (decision 0186).
 
 use super::learned::{MIN_REPLAYED_USERS, ndcg_gain};
-use super::{FittedRanker, ListKind, ModelRanker, ReplayedRequest, ReplayedUser, RequestScorer};
+use super::{FittedRanker, ListKind, ModelRanker, NEGLIGIBLE_NDCG_SHARE, ReplayedRequest, ReplayedUser, RequestScorer};
 use docent_model::parallel;
 use docent_model::ranker::FeatureVector;
 use docent_scoring::TermParameters;
@@ -11,8 +11,6 @@ use docent_types::quality::scoring::{RATING_METRICS, RATINGS_OUTWEIGH_CHOICES};
 
 /// The weights that are tried. Under the last, the ranker only orders items with similar ratings.
 const WEIGHTS: [f32; 9] = [0.0, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0];
-/// The share of the NDCG of users' own choices that the term may cost.
-const MAX_CHOICE_LOSS: f64 = 0.03;
 /// From this many standard errors on, better items are clearly rated more often.
 const MIN_POPULARITY_Z_SCORE: f32 = 3.0;
 
@@ -56,7 +54,7 @@ pub(super) fn fit_rating_weight(fitted: &mut FittedRanker, users: &[ReplayedUser
         // for proof would switch the term off where the ranker is weakest.
         let helps = mean(shares) > mean(&rated[0]) && ndcg_gain(shares, &chance).is_significant();
         let loses_choices =
-            are_choices_informative && mean(&choices[index]) < (1.0 - MAX_CHOICE_LOSS) * mean(&choices[0]);
+            are_choices_informative && mean(&choices[index]) < (1.0 - NEGLIGIBLE_NDCG_SHARE) * mean(&choices[0]);
         if helps && !loses_choices && !ndcg_gain(&shown[0], &shown[index]).is_significant() {
             allowed.push(index);
         }

@@ -5,6 +5,7 @@ use crate::channels::CompositeQuery;
 use crate::channels::nearby::km_to_nearest;
 use docent_model::arithmetic::ln;
 use docent_model::ranker::FeatureVector;
+use docent_model::term_priors::MAX_LOG_ODDS_RATIO;
 use docent_scoring::terms::distance::TravelRange;
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +17,6 @@ const RADIUS_QUANTILE: f32 = 0.8;
 const MIN_RADIUS_KM: f32 = 2.0;
 /// A weaker preference for near items is left to the ranker.
 const MIN_LOG_ODDS: f32 = 1.0;
-const MAX_LOG_ODDS: f32 = 5.0;
 
 /// How far one user went, and how far they could have gone. It has no location, so it may leave its worker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ pub(super) fn fit_travel_range(samples: &[&TravelSample]) -> Option<TravelRange>
         far_by_chance += far_candidates / sample.candidate_kms.len().max(1) as f32;
     }
     let smoothed_odds = |far: f32| f64::from((far + 1.0) / (samples.len() as f32 - far + 1.0));
-    range.log_odds = (ln(smoothed_odds(far_by_chance) / smoothed_odds(far_likes)) as f32).min(MAX_LOG_ODDS);
+    range.log_odds = (ln(smoothed_odds(far_by_chance) / smoothed_odds(far_likes)) as f32).min(MAX_LOG_ODDS_RATIO);
     (range.is_valid() && range.log_odds >= MIN_LOG_ODDS).then_some(range)
 }
 

@@ -14,7 +14,7 @@ const FIXED_WEIGHT_PENALTY: f64 = 1e9;
 /// The maximum number of Newton steps. The loss is convex, and about eight are usually enough.
 const MAX_NEWTON_ROUNDS: usize = 24;
 /// Fitting stops after a step that lowers the total loss by less than this many nats.
-const MIN_LOSS_IMPROVEMENT: f64 = 0.5;
+pub const MIN_LOSS_IMPROVEMENT: f64 = 0.5;
 
 /// A linear model in which a feature has the weight `base + early / sqrt(1 + history_len)`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ mod linear;
 mod packed_features;
 
 pub use feature_list::{BUILT_IN_FEATURE_COUNT, BuiltInFeature};
-pub use linear::{LinearRanker, WEAK_RIDGE_PENALTY, WeightPrior};
+pub use linear::{LinearRanker, MIN_LOSS_IMPROVEMENT, WEAK_RIDGE_PENALTY, WeightPrior};
 pub use packed_features::{ExternalValues, PackedFeatures};
 
 use crate::arithmetic::{dot, exp};

@@ -22,10 +22,8 @@ const MIN_ORDERS: usize = 20;
 /// The number of items that can stand out together. More than that are the staples of a shop.
 const MAX_OUTLIERS: usize = 4;
 
-/// The share of the orders that an ancillary item has in the whole shop.
-const MIN_SHOP_SHARE: f64 = 0.45;
-/// The same in the groups of customers to which it is confined.
-const MIN_GROUP_SHARE: f64 = 0.4;
+/// The share of the orders that an ancillary item has in the whole shop, or in the groups to which it is confined.
+const MIN_OUTLIER_SHARE: f64 = 0.4;
 /// The same in its buyers' later orders. In the training part of online-retail, postage has 0.75.
 const MIN_REORDER_SHARE: f64 = 0.6;
 /// A group needs this many customers, and the item in the next share of its orders.
@@ -109,7 +107,7 @@ pub(super) fn find_ancillary_items(customers: &[SampledCustomer], anonymity_thre
         }
 
         let later_orders: Vec<&Order> = buyers.iter().flat_map(|buyer| buyer.orders_after(item)).collect();
-        let is_outlier = stands_out(item, &all_orders, MIN_SHOP_SHARE)
+        let is_outlier = stands_out(item, &all_orders, MIN_OUTLIER_SHARE)
             || stands_out(item, &later_orders, MIN_REORDER_SHARE)
             || stands_out_in_groups(item, customers, order_count, all_orders.len());
         let order_share = share(order_count, all_orders.len());
@@ -119,7 +117,7 @@ pub(super) fn find_ancillary_items(customers: &[SampledCustomer], anonymity_thre
     }
     if found.len() > MAX_OUTLIERS {
         // The customers of this shop have habits, so an item that some of them always order is nothing unusual.
-        found.retain(|item, _| stands_out(*item, &all_orders, MIN_SHOP_SHARE));
+        found.retain(|item, _| stands_out(*item, &all_orders, MIN_OUTLIER_SHARE));
     }
     found
 }
@@ -234,7 +232,7 @@ fn stands_out_in_groups(item: u64, customers: &[SampledCustomer], item_count: us
     let orders: Vec<&Order> = members.flat_map(|member| &member.orders).collect();
     let is_confined =
         2 * orders.len() <= order_count && share(count_orders_with(item, &orders), item_count) >= MIN_CONFINED_SHARE;
-    is_confined && stands_out(item, &orders, MIN_GROUP_SHARE)
+    is_confined && stands_out(item, &orders, MIN_OUTLIER_SHARE)
 }
 
 /// Returns false for an accessory, such as a memory card, whose `orders` have only a part of what the shop sells.

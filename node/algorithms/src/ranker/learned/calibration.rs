@@ -4,7 +4,7 @@
 //! for unliked items is chosen first, because it can repair `cold_start` without taking their chance from new items.
 
 use super::training::{MIN_REPLAYED_USERS, ndcg_gain};
-use crate::ranker::{FittedRanker, ListKind, ModelRanker, ReplayedUser, RequestScorer};
+use crate::ranker::{FittedRanker, ListKind, ModelRanker, NEGLIGIBLE_NDCG_SHARE, ReplayedUser, RequestScorer};
 use docent_model::parallel;
 use docent_scoring::terms::ratings;
 use docent_scoring::{TermCalibration, TermParameters, plan};
@@ -13,9 +13,6 @@ use docent_scoring::{TermCalibration, TermParameters, plan};
 const PENALTIES: [f32; 7] = [0.0, 1.0, 2.0, 3.0, 4.0, 6.0, 8.0];
 /// The weights of a term that are tried.
 const WEIGHTS: [f32; 3] = [1.0, 0.5, 0.0];
-/// A term keeps its weight unless it costs this share of the NDCG. Terms serve new users and items, of which a holdout
-/// may have too few to show the gain.
-const TOLERATED_LOSS: f64 = 0.01;
 
 /// Calibrates the terms of all of `fitted`'s rankers.
 pub(super) fn calibrate_terms(fitted: &mut FittedRanker, users: &[ReplayedUser], threads: usize) {
@@ -58,7 +55,8 @@ impl SampledReplay<'_> {
         let ndcg = self.ndcg_by_choice(&choices);
         let chosen = first_near_best(&ndcg);
         let gain = ndcg_gain(&ndcg[chosen], &ndcg[0]);
-        if gain.is_significant() && gain.sum > TOLERATED_LOSS * ndcg[0].iter().sum::<f64>() {
+        // Terms serve new users and items, of which a holdout may have too few to show the gain.
+        if gain.is_significant() && gain.sum > NEGLIGIBLE_NDCG_SHARE * ndcg[0].iter().sum::<f64>() {
             choices.swap_remove(chosen)
         } else {
             current.clone()

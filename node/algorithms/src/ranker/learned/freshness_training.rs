@@ -6,7 +6,7 @@ use super::training::{has_mostly_shown_lists, ndcg_gain};
 use crate::ranker::ReplayedUser;
 use crate::ranker::features::BuiltInFeature;
 use docent_model::arithmetic::dot;
-use docent_model::ranker::{QueryFeatures, RankingExample, WEAK_RIDGE_PENALTY};
+use docent_model::ranker::{MIN_LOSS_IMPROVEMENT, QueryFeatures, RankingExample, WEAK_RIDGE_PENALTY};
 use docent_scoring::terms::cold_start::{self, is_untrained};
 use docent_scoring::terms::freshness::{
     AGE_FEATURE_COUNT, AgeVector, FreshnessWeights, UNTRAINED_MONTH_FEATURE, age_days, age_features,
@@ -17,8 +17,6 @@ use std::collections::BTreeMap;
 const MAX_NEWTON_ROUNDS: usize = 16;
 /// The passes of coordinate descent that solve one Newton step within the bounds.
 const COORDINATE_PASSES: usize = 500;
-/// Fitting stops after a step that changes the loss by less than this many nats.
-const MIN_LOSS_CHANGE: f64 = 0.1;
 /// The weights must gain one nat each (Akaike's criterion), and their gain must be significant across users.
 const MIN_TOTAL_GAIN: f64 = AGE_FEATURE_COUNT as f64;
 /// The lower bound of the one weight that can say that new items do worse than their content suggests. All others are
@@ -161,7 +159,7 @@ pub(super) fn fit_freshness(
         } else {
             step = step.map(|change| change / 3.0);
         }
-        if improvement.abs() < MIN_LOSS_CHANGE {
+        if improvement.abs() < MIN_LOSS_IMPROVEMENT {
             break;
         }
     }

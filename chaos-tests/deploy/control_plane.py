@@ -29,6 +29,12 @@ CONTROLLERS = [
     "serviceaccount",
     "statefulset",
 ]
+# Traefik starts only if all of its kinds exist.
+CUSTOM_KINDS = {
+    ("monitoring.coreos.com", "v1"): "ServiceMonitor PrometheusRule",
+    ("traefik.io", "v1alpha1"): """IngressRoute IngressRouteTCP IngressRouteUDP Middleware MiddlewareTCP
+        ServersTransport ServersTransportTCP TLSOption TLSStore TraefikService""",
+}
 
 
 class ControlPlane:
@@ -43,7 +49,7 @@ class ControlPlane:
         kubeconfig = self.write_kubeconfig()
         os.environ.update(KUBECONFIG=str(kubeconfig), KUBECACHEDIR=str(self.directory / "cache"))
         self.create_machines()
-        self.create_monitoring_kinds()
+        self.create_custom_kinds()
         self.start_components(kubeconfig)
 
     def start_api_server(self):
@@ -143,19 +149,20 @@ class ControlPlane:
         }
         self.call("POST", "/api/v1/persistentvolumes", {"metadata": {"name": name}, "spec": spec})
 
-    def create_monitoring_kinds(self):
-        """Declares the Prometheus Operator's kinds without their schemas, so their fields are not validated."""
+    def create_custom_kinds(self):
+        """Declares the kinds of other projects without their schemas, so their fields are not validated."""
         schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-        for kind in ["ServiceMonitor", "PrometheusRule"]:
-            plural = f"{kind.lower()}s"
-            spec = {
-                "group": "monitoring.coreos.com",
-                "scope": "Namespaced",
-                "names": {"kind": kind, "plural": plural},
-                "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
-            }
-            definition = {"metadata": {"name": f"{plural}.monitoring.coreos.com"}, "spec": spec}
-            self.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+        for (group, version), kinds in CUSTOM_KINDS.items():
+            for kind in kinds.split():
+                plural = f"{kind.lower()}s"
+                spec = {
+                    "group": group,
+                    "scope": "Namespaced",
+                    "names": {"kind": kind, "plural": plural},
+                    "versions": [{"name": version, "served": True, "storage": True, "schema": schema}],
+                }
+                definition = {"metadata": {"name": f"{plural}.{group}"}, "spec": spec}
+                self.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
 
     def create_restricted_namespace(self, name):
         """Creates a namespace that enforces the Pod Security Standard `restricted`."""

@@ -26,6 +26,8 @@ VALUE_SETS = {
         "prometheusRule.enabled=true,prometheusRule.runbookUrl=https://wiki.example/runbooks",
         "grafanaDashboard.enabled=true,service.type=LoadBalancer,service.port=443,service.annotations.a=b",
         "serviceAccount.annotations.role=docent",
+        "ingress.enabled=true,ingress.host=a.example,ingress.tlsSecretName=public,ingress.caSecretName=ca",
+        "ingress.proxyCount=1,ingress.annotations.a=b",
         *(
             f"{kind}.{value}"
             for kind in ["coordinator", "node"]
@@ -57,6 +59,8 @@ ERRORS_BY_BAD_VALUES = {
     "backup.url=s3://bucket": "no backup would be made",
     "serviceMonitor.enabled=true": "needs serviceMonitor.secretName",
     "tls.secretName=tls": "needs tls.serverName",
+    "ingress.enabled=true": "needs ingress.host",
+    "ingress.enabled=true,ingress.host=a.example,ingress.tlsSecretName=public": "needs ingress.caSecretName",
 }
 
 

@@ -4,12 +4,14 @@ import base64
 import contextlib
 import json
 import shutil
+import time
 import tomllib
 import unittest
 import urllib.error
 
 from containers import execute, run_script
 from control_plane import ZONES_BY_MACHINE
+from ingress import PAGE_ORIGIN, production_check, public_client, start_traefik
 from kubelet import shared_kubelet
 from support import CHART, REPOSITORY, CommandFailed, guide_block, make_directory, report, run, wait_until
 from traffic import ApiClient, Traffic, healthy_cluster, node_ids_by_name
@@ -74,6 +76,8 @@ class ProductionReleaseTest(ReleaseTestCase):
         self.traffic.wait_for_more_events(1000)
         admin("train", "--dim=8", "--holdout=0", "--wait")
 
+        with self.step("serve pages, also while a node is killed", is_planned=False):
+            self.serve_pages()
         with self.step("wipe a node", is_planned=False):
             self.wipe_node("docent-node-1")
         with self.step("change a node's address"):
@@ -136,6 +140,35 @@ class ProductionReleaseTest(ReleaseTestCase):
         for kind in ["coordinator", "node"]:
             execute(f"docent-{kind}-0", "docent", "config", "check", kind)
         report("installed in three zones")
+
+    def serve_pages(self):
+        start_traefik(self.directory)
+        self.run_guide("ingress")
+        page = public_client(self.directory, admin("keys", "create", "--publishable", f"--origin={PAGE_ORIGIN}"))
+
+        def row_length():
+            rows = page.call("POST", "/v1/recommend:rows", {"user_id": "visitor", "rows": [{"n": 2}]})
+            return len(rows["results"][0]["answer"]["items"])
+
+        wait_until("a page gets its row", row_length)
+        self.assertEqual(len(page.call("GET", "/v1/items/item-1/similar?n=2")["items"]), 2)
+        pod = self.kubelet.pods["docent-node-1"]
+        with pod.fault_lock:
+            pod.container.signal("KILL")
+            for _ in range(30):
+                self.assertEqual(row_length(), 2)
+                time.sleep(0.1)  # This keeps the page within its limit.
+
+        # Even a stolen key of an administrator reaches nothing else.
+        intruder = public_client(self.directory, self.client.key)
+        for request in ["GET /", "GET /metrics", "GET /v1/keys", "GET /v1/users/user-0/events", "GET /v1/events"]:
+            with self.assertRaisesRegex(OSError, "returned 404: 404 page not found"):
+                intruder.request(*request.split())
+        healthy_cluster(self.client, node_count=3)
+        outcomes = production_check(self.directory, self.client)
+        for name in ["redundancy", "authentication", "backend_key", "proxy", "model", "expiry"]:
+            self.assertEqual(outcomes[name], "done", name)
+        self.assertEqual(outcomes["monitoring"], "missing")
 
     def crash_and_wipe(self, pod_name):
         pod = self.kubelet.pods[pod_name]
@@ -222,7 +255,7 @@ class ProductionReleaseTest(ReleaseTestCase):
         old_secrets = [kubectl_get("secret", name)["data"] for name in secret_names]
         self.run_guide("upgrade")
         images = {pod["spec"]["containers"][0]["image"] for pod in kubectl_get("pods")["items"]}
-        self.assertEqual(images, {"registry.example.com/docent:0.3.0"})
+        self.assertEqual(images, {"registry.example.com/docent:0.4.0"})
         self.run_guide("finalize")
         self.assertEqual([kubectl_get("secret", name)["data"] for name in secret_names], old_secrets)
 

@@ -22,12 +22,13 @@ CALL_TIMEOUT_SECONDS = 30
 class ApiClient:
     """Calls over HTTPS, on a new connection each time. It reads the CA file anew, so that a test can replace it."""
 
-    def __init__(self, host, port, ca_file, key, server_name=None):
+    def __init__(self, host, port, ca_file, key, server_name=None, origin=None):
         self.host = host
         self.port = port
         self.ca_file = ca_file
         self.key = key.strip()
         self.server_name = server_name or host
+        self.extra_headers = {"Origin": origin} if origin else {}
 
     def request(self, method, path, body=None):
         """Returns the response's body. Raises `OSError` unless the status is 200."""
@@ -37,7 +38,7 @@ class ApiClient:
             context = ssl.create_default_context(cafile=self.ca_file)
             connection.sock = context.wrap_socket(connection.sock, server_hostname=self.server_name)
             content = None if body is None else json.dumps(body)
-            connection.request(method, path, content, {"Authorization": f"Bearer {self.key}"})
+            connection.request(method, path, content, {"Authorization": f"Bearer {self.key}", **self.extra_headers})
             response = connection.getresponse()
             text = response.read().decode()
         except http.client.HTTPException as error:

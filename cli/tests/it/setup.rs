@@ -34,6 +34,19 @@ fn every_machine_gets_valid_settings_and_a_proxy_for_pages_only() {
 }
 
 #[test]
+fn the_ingress_of_the_chart_passes_the_same_requests_as_nginx() {
+    let (dir, _) = create_with_proxy("-----BEGIN EC PRIVATE KEY-----");
+    let proxy = std::fs::read_to_string(dir.path().join("shop/10.0.0.1/nginx.conf")).unwrap();
+    let mut expected = String::new();
+    for rule in proxy.lines().filter_map(|line| line.trim().strip_prefix(r#""~^("#)) {
+        let (methods, path) = rule.strip_suffix(r#"(\?|$)" 1;"#).unwrap().split_once(") ").unwrap();
+        expected += &format!("{methods} {path}\n");
+    }
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster/deploy/helm/docent/files/page-requests.txt");
+    assert!(std::fs::read_to_string(file).unwrap() == expected, "{file} must have these lines:\n{expected}");
+}
+
+#[test]
 fn a_mistake_leaves_no_directory_and_a_second_run_replaces_no_secret() {
     let (dir, output) = create_with_proxy("not a key");
     assert!(stderr(&output).contains("holds no private key"), "{}", stderr(&output));

@@ -119,6 +119,22 @@ tls:
   # With secretName: the key of that Secret that holds the CA's certificate, such as ca.crt. A public CA needs none.
   caKey: ""
 
+# The public address for web pages, which needs Traefik 3.5 or later. It passes only the requests that pages make, and
+# limits each client address. The console and all administrative routes stay private.
+ingress:
+  enabled: false
+  # Such as docent.shop.example.
+  host: ""
+  # A Secret of the type kubernetes.io/tls, with a certificate for that name which browsers trust.
+  tlsSecretName: ""
+  # A Secret with the CA of the nodes' certificates as `ca.crt`. Only a certificate of a public CA needs none.
+  caSecretName: ""
+  entryPoint: websecure
+  # The number of proxies before Traefik that add to X-Forwarded-For, such as a CDN. Traefik must trust their headers.
+  proxyCount: 0
+  # Such as {kubernetes.io/ingress.class: traefik}.
+  annotations: {}
+
 # Scheduled backups, which the nodes write. Give either `url` or `claimName`.
 backup:
   enabled: false

@@ -19,6 +19,15 @@ Renders nothing. It refuses the values that values.schema.json cannot judge, or 
   {{- fail "tls.secretName needs tls.serverName: a name of that certificate under which pods reach the Service" -}}
 {{- end -}}
 
+{{- $ingress := .Values.ingress | default dict -}}
+{{- if and $ingress.enabled (not (and $ingress.host $ingress.tlsSecretName)) -}}
+  {{- fail "ingress.enabled needs ingress.host, and its certificate in ingress.tlsSecretName" -}}
+{{- end -}}
+{{- $hasPrivateCa := or (not .Values.tls.secretName) .Values.tls.caKey -}}
+{{- if and $ingress.enabled $hasPrivateCa (not $ingress.caSecretName) -}}
+  {{- fail "ingress.enabled needs ingress.caSecretName, with which Traefik verifies the nodes" -}}
+{{- end -}}
+
 {{- $coordinatorsName := include "docent.componentName" (dict "root" . "component" "coordinator") -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $coordinatorsName -}}
   {{- $current := int .spec.replicas -}}

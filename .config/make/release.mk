@@ -32,14 +32,16 @@ test-deploy: test-binary-kafka ## The image, the Compose file, and the chart on 
 	sudo=$$([ "$$(id -u)" -eq 0 ] || echo sudo --preserve-env)
 	$$sudo env PATH="$$PATH" chaos-tests/deploy/run target/debug $(ARGS)
 
-test-upgrade: test-binary ## Upgrade this tree under load to HEAD with a raised format, go back, and finalize. From a release: PREV=REF or PREV_BINARY=PATH
+test-upgrade: test-binary-kafka ## Upgrade this tree under load to HEAD with a raised format, go back, and finalize. From a release: PREV=REF or PREV_BINARY=PATH
+	@.ci/setup databases
 	current="$${CARGO_TARGET_DIR:-target}/debug/docent"
 	previous="$(PREV_BINARY)"
 	next="$$current"
 	[ -z "$(PREV)" ] || previous=$$(.ci/build-commit "$(PREV)" target/previous)
 	[ -n "$$previous" ] || next=$$(.ci/build-commit HEAD target/next --raise-format)
 	export DOCENT_PREVIOUS=$$(realpath "$${previous:-$$current}") DOCENT_NEXT=$$(realpath "$$next")
-	cargo test --locked $(TEST_PACKAGES) --test cluster -- upgrade:: --ignored --nocapture
+	cargo test --locked --workspace --test cluster -- upgrade:: --ignored --nocapture
+	python3 -B chaos-tests/databases/upgrade_shop.py "$$DOCENT_PREVIOUS" "$$DOCENT_NEXT"
 
 release-check: ## Every check of a release, for hours; resumes from docs/reference/release-checks.md. CHECKS="chaos soak", ARGS=--help
 	@python3 -B .ci/release_check.py $(ARGS) $(CHECKS)

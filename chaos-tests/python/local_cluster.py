@@ -77,6 +77,16 @@ class ServerProcess:
             log = self.log_path.read_text()[-4_000:] if self.log_path else ""
             raise ChildProcessError(f"{self.command} exited with status {self.process.returncode}\n{log}")
 
+    def is_ready(self) -> bool:
+        """Returns true if /readyz succeeds, which needs no TLS."""
+        self.check_running()
+        with contextlib.closing(HTTPConnection(self.address, timeout=TIMEOUT_SECONDS)) as connection:
+            try:
+                connection.request("GET", "/readyz")
+                return connection.getresponse().status == 200
+            except OSError:
+                return False
+
     @property
     def pid(self) -> int:
         assert self.process, "the server is not running"

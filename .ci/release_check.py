@@ -49,6 +49,7 @@ CHECKS = [
     Check("test-collector", lock="debug"),
     Check("test-clients", lock="debug"),
     Check("test-monitoring", lock="debug"),
+    Check("test-oscar", lock="debug"),
     Check("test-upgrade", lock="debug"),
     Check("test-arm", lock="debug", needs_datasets=True),
     # It is the last of its lock, because it builds patched sources into target/debug.
@@ -56,6 +57,7 @@ CHECKS = [
     Check("chaos"),
     Check("quality", needs_datasets=True),
     Check("soak"),
+    Check("time-lapse"),
     Check("test-packages"),
 ]
 

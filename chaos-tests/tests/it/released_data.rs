@@ -121,7 +121,8 @@ fn assert_data_directories_serve_the_same(release: &str) {
         let status = must(cluster.client(0).get("/v1/cluster"));
         ["coordinators", "nodes"].into_iter().all(|role| status[role][0]["build"]["format"] == FORMAT_VERSION)
     });
-    assert!(cluster.run_cli(&["upgrade", "finalize"]).unwrap().contains("finalized the upgrade"));
+    cluster.run_cli(&["upgrade", "finalize"]).unwrap();
+    assert_eq!(must(cluster.client(0).get("/v1/cluster"))["format"], FORMAT_VERSION);
 
     cluster.kill_all_and_restart().unwrap();
     assert_serves_as_recorded(&cluster, &fixtures, "restarted");
@@ -148,4 +149,14 @@ fn the_data_directories_of_release_0_2_0_serve_the_same_also_after_a_restart() {
 #[test]
 fn a_backup_of_release_0_2_0_is_restored_and_serves_the_same() {
     assert_backups_serve_the_same("0.2.0", &["backups/release", "backups/collections/outlet/release"]);
+}
+
+#[test]
+fn the_data_directories_of_release_0_3_0_serve_the_same_also_after_a_restart() {
+    assert_data_directories_serve_the_same("0.3.0");
+}
+
+#[test]
+fn a_backup_of_release_0_3_0_is_restored_and_serves_the_same() {
+    assert_backups_serve_the_same("0.3.0", &["backups/release", "backups/collections/outlet/release"]);
 }

@@ -353,7 +353,11 @@ impl FaultBackend for DrillBackend {
         if let Err(reason) = self.check_support(fault.kind()) {
             return InjectionResult::skipped(reason);
         }
-        let roles = self.cluster_roles();
+        let mut roles = self.cluster_roles();
+        // No node may be able to report the topology, but the file has the members that a fault names.
+        if roles.members.is_empty() && !needs_roles(fault) {
+            roles = self.members_without_roles();
+        }
         match fault {
             Fault::Kill(on) => self.apply_to_processes(on, &roles, seed, DrillProcess::kill),
             Fault::Pause(on) => self.apply_to_processes(on, &roles, seed, DrillProcess::pause),
@@ -366,14 +370,22 @@ impl FaultBackend for DrillBackend {
             Fault::Resume(on) => self.apply_node_action("resume", on, &roles, seed),
             Fault::MoveShard { shard, from, to } => self.move_shard(*shard, from, to, &roles, seed),
             Fault::Heal { on, layer } => {
-                // Use the members in the file, so that healing also works when no node can report the topology.
                 let all_members = self.processes.iter().map(|process| process.member).collect();
                 let on = if *on == FaultTarget::All { &all_members } else { on };
-                let roles = if roles.members.is_empty() { self.members_without_roles() } else { roles };
                 self.heal(on, *layer, &roles, seed)
             }
             other => InjectionResult::skipped(format!("a drill cannot inject {}", other.kind())),
         }
+    }
+}
+
+/// Returns true if a fault cannot be injected without knowing what each member holds and leads.
+fn needs_roles(fault: &Fault) -> bool {
+    match fault {
+        Fault::Kill(on) | Fault::Pause(on) | Fault::Continue(on) | Fault::Restart(on) => !on.is_fixed(),
+        Fault::RecoverCoordinators(on) => !on.is_fixed(),
+        Fault::Heal { .. } => false,
+        _ => true,
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) struct PhaseRunner<'a> {
     last_polled: Instant,
     served: BTreeMap<GroupName, bool>,
     roles: ClusterRoles,
-    /// The groups that a poll has seen with a leader since healing, each with the name of its collection.
+    /// The Raft groups, by collection name, whose leader has answered a poll since the faults were healed.
     led_groups: BTreeSet<(&'static str, GroupName)>,
 }
 
@@ -428,7 +428,7 @@ impl<'a> PhaseRunner<'a> {
     }
 }
 
-/// Returns the groups that a running member leads, each with the name of `collection`.
+/// Returns a pair of the collection's name and the Raft group for each group that has a running leader in `roles`.
 fn led_groups(collection: CheckedCollection, roles: &ClusterRoles) -> impl Iterator<Item = (&'static str, GroupName)> {
     let running_members = roles.members.iter().filter(|role| role.is_up);
     running_members.flat_map(|role| &role.leads).map(move |group| (collection.name, *group))

@@ -16,7 +16,7 @@ const MIN_Z_SCORE: f64 = 3.5;
 const MIN_SUPPORTING_USERS: f64 = 4.0;
 /// The number of average users that are added to those of each feature.
 const PRIOR_USERS: f64 = 2.0;
-/// Bounds a preference that is estimated from counts, whose ratio has no limit if one of them is nearly 0.
+/// The largest log odds ratio that is estimated from counts. Without a bound, a count near 0 would give a huge weight.
 pub const MAX_LOG_ODDS_RATIO: f32 = 5.0;
 const MAX_TERMS_PER_FEATURE: usize = 32;
 /// The number of a user's attributes that are used, strongest first.

@@ -45,7 +45,7 @@ use features::ExtraFeature;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A difference of this share of the NDCG on a holdout does not decide between two models.
+/// The relative change in held-out NDCG below which a job treats two sets of weights as equally good.
 ///
 /// A holdout is never quite like later traffic. Weights that gain less than this on it can lose more than this
 /// afterwards, and would come and go between retrainings.

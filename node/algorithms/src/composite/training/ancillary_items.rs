@@ -22,7 +22,7 @@ const MIN_ORDERS: usize = 20;
 /// The number of items that can stand out together. More than that are the staples of a shop.
 const MAX_OUTLIERS: usize = 4;
 
-/// The share of the orders that an ancillary item has in the whole shop, or in the groups to which it is confined.
+/// An ancillary item must be in this share of all orders, or of the orders of the customer groups that buy it.
 const MIN_OUTLIER_SHARE: f64 = 0.4;
 /// The same in its buyers' later orders. In the training part of online-retail, postage has 0.75.
 const MIN_REORDER_SHARE: f64 = 0.6;

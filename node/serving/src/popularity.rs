@@ -38,9 +38,11 @@ use docent_types::burst::{BurstRule, SuspectedBurst};
 use docent_types::item::Item;
 use docent_types::query::{ScoredItem, WindowScore};
 use docent_types::{ItemId, Slot};
+use indexmap::IndexMap;
+use indexmap::map::Entry;
 use parking_lot::Mutex;
 use std::cmp::{Ordering, Reverse};
-use std::collections::{BTreeMap, BTreeSet, HashMap, hash_map};
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -56,7 +58,8 @@ const MAX_WINDOW_RANKING_ITEMS: usize = if cfg!(test) { 8 } else { 50_000 };
 #[derive(Debug, Default)]
 pub struct PopularityIndex {
     /// A hash map, because every count looks up its item, and a tree of a million items has a cache miss at each level.
-    items: HashMap<PrefixedItemId, PopularityEntry, foldhash::fast::RandomState>,
+    /// Its entries are in a dense list, because up to half of the slots of a table are empty.
+    items: IndexMap<PrefixedItemId, PopularityEntry, foldhash::fast::RandomState>,
     /// The keys of `items` in id order, which is the order of the items without a score. With their slots, a pass
     /// over one shard skips the items of the others without reading or hashing their ids.
     ids: BTreeMap<PrefixedItemId, Slot>,
@@ -433,7 +436,7 @@ impl PopularityIndex {
 
     /// Returns an item's likes for a model, or none if they are fewer than the anonymity threshold.
     pub(crate) fn live_counts(&self, id: &ItemId) -> Vec<LikeBucket> {
-        match self.items.get(&id.into()) {
+        match self.items.get(&PrefixedItemId::from(id)) {
             Some(entry) => like_buckets(entry.ranked_buckets(), self.rules.anonymity_threshold),
             None => Vec::new(),
         }
@@ -489,7 +492,7 @@ impl PopularityIndex {
 
     /// Returns true if an item has likes or dislikes.
     pub(crate) fn has_feedback(&self, id: &ItemId) -> bool {
-        self.items.get(&id.into()).is_some_and(|entry| !entry.counts.buckets.is_empty())
+        self.items.get(&PrefixedItemId::from(id)).is_some_and(|entry| !entry.counts.buckets.is_empty())
     }
 
     /// Returns the first `n` ids in `slots` after `after`, or from the start, in ascending order.
@@ -545,8 +548,8 @@ impl PopularityIndex {
     /// the entries.
     fn update_entry(&mut self, id: &ItemId, change: impl FnOnce(&mut PopularityEntry)) {
         let mut occupied = match self.items.entry(id.into()) {
-            hash_map::Entry::Occupied(occupied) => occupied,
-            hash_map::Entry::Vacant(vacant) => {
+            Entry::Occupied(occupied) => occupied,
+            Entry::Vacant(vacant) => {
                 let slot = self.hasher.map_or(Slot(0), |hasher| hasher.slot(id.as_str()));
                 self.ids.insert(vacant.key().clone(), slot);
                 vacant.insert_entry(PopularityEntry::default())
@@ -614,19 +617,19 @@ impl PopularityIndex {
         }
 
         if entry.status == ItemStatus::Unknown && entry.counts.is_empty() {
-            let (removed_key, _) = occupied.remove_entry();
+            let (removed_key, _) = occupied.swap_remove_entry();
             self.ids.remove(&removed_key);
         }
     }
 
     /// Returns whether an item exists and may be shown.
     pub fn status(&self, id: &ItemId) -> ItemStatus {
-        self.items.get(&id.into()).map(|entry| entry.status).unwrap_or_default()
+        self.items.get(&PrefixedItemId::from(id)).map(|entry| entry.status).unwrap_or_default()
     }
 
     /// Returns the number of stored events for an item.
     pub fn event_count(&self, id: &ItemId) -> u64 {
-        self.items.get(&id.into()).map_or(0, |entry| entry.counts.event_count.max(0) as u64)
+        self.items.get(&PrefixedItemId::from(id)).map_or(0, |entry| entry.counts.event_count.max(0) as u64)
     }
 
     /// Returns the count by which a variant is preferred to its siblings: its number of events, or 0 under an anonymity
@@ -659,7 +662,7 @@ impl PopularityIndex {
         if let Some(ids) = filter.candidate_ids {
             let candidates = ids
                 .iter()
-                .filter_map(|id| self.items.get_key_value(&id.into()))
+                .filter_map(|id| self.items.get_key_value(&PrefixedItemId::from(id)))
                 .filter(|(key, entry)| filter.allows(&key.id, entry, category_number));
             return self.top_by_sorting(n, filter.window, candidates);
         }
@@ -731,7 +734,7 @@ impl PopularityIndex {
 
     /// Returns true if an item is visible and passes `filter`, whose window and category are ignored.
     pub(crate) fn is_eligible(&self, id: &ItemId, filter: &PopularityFilter<'_>) -> bool {
-        self.items.get(&id.into()).is_some_and(|entry| filter.allows(id, entry, None))
+        self.items.get(&PrefixedItemId::from(id)).is_some_and(|entry| filter.allows(id, entry, None))
     }
 
     /// Returns the best `n` of `items`, which may be in any order.
@@ -757,7 +760,7 @@ impl PopularityIndex {
 
     /// Returns an item's score as in [`PopularityIndex::top_items`] without a window.
     pub(crate) fn score(&self, id: &ItemId) -> f32 {
-        self.items.get(&id.into()).map_or(0.0, |entry| score_in_likes(entry.score.value))
+        self.items.get(&PrefixedItemId::from(id)).map_or(0.0, |entry| score_in_likes(entry.score.value))
     }
 
     /// Returns the visible items whose score is not 0, with their scores as in [`PopularityIndex::top_items`].

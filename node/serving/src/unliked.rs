@@ -35,6 +35,10 @@ impl UnlikedItems {
         } else {
             self.members.clear(number);
             self.numbers.remove(&fingerprint(id.as_str()));
+            // All items are members until their counts have arrived, and few remain.
+            if self.numbers.len() < self.numbers.capacity() / 8 {
+                self.numbers.shrink_to_fit();
+            }
         }
     }
 

@@ -99,13 +99,13 @@ impl IndexState {
             entry.terms.clear();
             entry.location = None;
         }
-        let is_new_or_regrouped = entry.digest == 0 || entry.groups != content.groups;
+        let is_new_or_regrouped = entry.digest == 0 || *entry.groups != *content.groups;
         entry.digest = digest;
         if !entry.is_trained() {
             // A cold-start vector follows the content, so the one with which the index was built is out of date.
             entry.vector_position = None;
         }
-        entry.groups = content.groups;
+        entry.groups = content.groups.into();
         if entry.terms == terms && entry.location == content.location && entry.availability == availability {
             return is_new_or_regrouped;
         }
@@ -262,7 +262,7 @@ impl CompositeIndex {
         let mut entry = ItemEntry::new(item.item_id.as_arc().clone(), 0, ItemActivity::new());
         entry.terms = self.model.statistics.tf_idf_vector(&content);
         entry.location = content.location;
-        entry.groups = content.groups;
+        entry.groups = content.groups.into();
         Some(ContentPayload::pack(&row, &self.imported_row(&entry.id), &[], &entry))
     }
 
@@ -731,7 +731,7 @@ impl Retriever for CompositeIndex {
         let entry = state.items.entry_mut(number);
         entry.terms = terms;
         entry.location = content.location;
-        entry.groups = content.groups;
+        entry.groups = content.groups.into();
     }
 
     fn delete_item(&self, id: &str) {

@@ -46,8 +46,9 @@ pub struct ItemEntry {
     /// The Unix milliseconds in which the item is available, or `None` if it has no date from which it is.
     pub(crate) availability: Option<Range<i64>>,
     /// The categories and attribute values by which window features group the item.
-    pub(crate) groups: Vec<GroupHash>,
-    pub(crate) activity: ItemActivity,
+    pub(crate) groups: Box<[GroupHash]>,
+    /// The entries of its [`ItemActivity`].
+    pub(crate) activity: Box<[(u32, u32)]>,
     /// A hash of the metadata from which the terms, the location and the groups were extracted, or 0 if the item
     /// is deleted.
     pub(crate) digest: u64,
@@ -68,8 +69,8 @@ impl ItemEntry {
             field_terms: Box::default(),
             location: None,
             availability: None,
-            groups: Vec::new(),
-            activity,
+            groups: Box::default(),
+            activity: activity.into(),
             digest: 0,
             vector_position: None,
         }

@@ -1,6 +1,6 @@
 //! Keeps the click model and its proposals in step with a shard's counts, and computes the features of its items.
 
-use super::{PopularityEntry, PopularityFilter, PopularityIndex, day_number};
+use super::{PopularityEntry, PopularityFilter, PopularityIndex, PrefixedItemId, day_number};
 use crate::click_rates::{
     CategoryHash, ClickModel, ItemGroup, ItemOutcomes, ItemRate, ItemRow, ItemRows, MAX_ITEM_CATEGORIES, ModelBasis,
     ProposalIndex, ProposalKey, UserExposure, item_payload, proposal_keys,
@@ -134,7 +134,7 @@ impl PopularityIndex {
     }
 
     fn sum_outcomes(&self, model: &ClickModel, id: &str) -> Option<ItemOutcomes> {
-        let entry = self.items.get(&(&ItemId::new(id).ok()?).into())?;
+        let entry = self.items.get(&PrefixedItemId::from(&ItemId::new(id).ok()?))?;
         Some(model.expected.item_outcomes(entry.counts.exposure.as_ref()?).anonymized(self.rules.anonymity_threshold))
     }
 
@@ -191,7 +191,7 @@ impl PopularityIndex {
     /// Returns what [`UserExposure::new`] needs to know about an item, or `None` for an unknown item.
     pub(crate) fn click_payload(&self, id: &ItemId) -> Option<Vec<f32>> {
         let Some(clicks) = &self.clicks else {
-            let categories = self.items.get(&id.into())?.category_hashes(&self.category_hashes);
+            let categories = self.items.get(&PrefixedItemId::from(id))?.category_hashes(&self.category_hashes);
             return Some(item_payload(DEFAULT_CLICKS_PER_LOOK, categories));
         };
         let (row, rate) = self.row_and_rate(id.as_str(), fingerprint(id.as_str()))?;

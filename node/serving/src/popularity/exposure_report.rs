@@ -1,6 +1,6 @@
 //! Sums the showings of a shard's items by day, for reports.
 
-use super::{PopularityEntry, PopularityIndex, day_number};
+use super::{PopularityEntry, PopularityIndex, PrefixedItemId, day_number};
 use crate::products::ProductDirectory;
 use crate::slot_set::SlotSet;
 use docent_feedback::exposure::DailyExposure;
@@ -70,7 +70,7 @@ impl ExposureScan {
         let product_shares: Vec<f64> = ids.iter().map(|id| self.product_share(id)).collect();
         let index = self.popularity.read();
         for (id, product_share) in ids.iter().zip(product_shares) {
-            if let Some(entry) = index.items.get(&id.into()) {
+            if let Some(entry) = index.items.get(&PrefixedItemId::from(id)) {
                 add_item(&mut self.summary, id, entry, product_share);
             }
         }

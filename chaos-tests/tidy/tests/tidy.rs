@@ -178,7 +178,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("opentelemetry_sdk", &["docent"]),
     ("opentelemetry-otlp", &["docent"]),
     ("utoipa", &["docent-api"]),
-    ("crc32c", &["docent-algorithms", "docent-journal", "docent-store"]),
+    ("crc32c", &["docent-algorithms", "docent-journal", "docent-store", "docent-train"]),
     ("axum", &["docent-transport"]),
     ("tower-http", &["docent-transport"]),
     ("clap", &["docent-commands", "docent-bench", "docent-chaos", "docent-sim"]),

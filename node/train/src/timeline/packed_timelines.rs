@@ -1,11 +1,19 @@
-//! Keeps timelines delta-encoded. They stay in memory for a whole job, and are read only in a few passes.
+//! Keeps timelines delta-encoded, and in a scratch file if they are large (decision 0120). They are needed for a whole
+//! job, but are read only in a few passes.
 
 use super::UserTimeline;
-use crate::{Positive, wire};
+use crate::{Positive, TrainError, wire};
+use bytes::Bytes;
+use crc32c::crc32c;
 use docent_types::context::{EventDetails, UserSideFeatures};
+use docent_types::scratch::{ScratchAccess, ScratchFile, ScratchSpace};
 use serde::{Deserialize, Serialize};
 use std::ops::{Index, Range};
 use std::sync::{Arc, OnceLock};
+use std::{fmt, io};
+
+/// The size of the pieces in which timelines are written to a file.
+const WRITE_CHUNK_BYTES: usize = 1 << 20;
 
 /// The delta-encoded event timelines of some users, indexed by each user's row in the training matrix.
 ///
@@ -13,9 +21,37 @@ use std::sync::{Arc, OnceLock};
 /// of users. A pass over all users calls [`Self::decode`] or [`Self::iter`].
 #[derive(Debug, Default)]
 pub struct PackedTimelines {
+    /// The encoded timelines, unless they have moved to `spilled`.
     bytes: Vec<u8>,
+    spilled: Option<SpilledTimelines>,
     rows: Vec<PackedRow>,
     has_side_information: bool,
+}
+
+/// Encoded timelines in a scratch file.
+struct SpilledTimelines {
+    file: Box<dyn ScratchFile>,
+    size_bytes: usize,
+    /// The CRC-32C of each row.
+    checksums: Vec<u32>,
+    first_read_error: OnceLock<io::Error>,
+}
+
+impl SpilledTimelines {
+    fn read(&self, row: usize, range: Range<usize>) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0_u8; range.len()];
+        self.file.read_exact_at(&mut bytes, range.start as u64)?;
+        if crc32c(&bytes) != self.checksums[row] {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "its checksum does not match"));
+        }
+        Ok(bytes)
+    }
+}
+
+impl fmt::Debug for SpilledTimelines {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("SpilledTimelines").field("size_bytes", &self.size_bytes).finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug)]
@@ -88,9 +124,22 @@ fn from_deltas(deltas: &[DeltaPositive]) -> Vec<Positive> {
     positives
 }
 
+fn decode_timeline(bytes: &[u8]) -> UserTimeline {
+    let deltas: DeltaTimeline<'_> = postcard::from_bytes(bytes).expect("`push` has encoded a timeline here");
+    UserTimeline {
+        id: deltas.id.into(),
+        trained: from_deltas(&deltas.trained),
+        held_out: from_deltas(&deltas.held_out),
+        held_out_repeats: from_deltas(&deltas.held_out_repeats),
+        cut_ms: deltas.cut_ms,
+        side_features: deltas.side_features,
+    }
+}
+
 impl PackedTimelines {
-    /// Appends a user's timeline as the next row.
+    /// Appends a user's timeline as the next row. Panics if the table has moved to a file.
     pub fn push(&mut self, timeline: &UserTimeline) {
+        assert!(self.spilled.is_none(), "a table in a file cannot grow");
         self.has_side_information |= timeline.has_side_information();
         self.rows.push(PackedRow {
             start: self.bytes.len(),
@@ -112,13 +161,14 @@ impl PackedTimelines {
     /// Returns an empty table that can take as much as `tables` hold before it reallocates.
     pub(crate) fn with_capacity_of(tables: &[PackedTimelines]) -> PackedTimelines {
         PackedTimelines {
-            bytes: Vec::with_capacity(tables.iter().map(|table| table.bytes.len()).sum()),
+            bytes: Vec::with_capacity(tables.iter().map(PackedTimelines::size_bytes).sum()),
+            spilled: None,
             rows: Vec::with_capacity(tables.iter().map(PackedTimelines::len).sum()),
             has_side_information: false,
         }
     }
 
-    /// Joins the rows of all `tables`, in order.
+    /// Joins the rows of all `tables`, in order. They must be in memory.
     pub(crate) fn concat(tables: Vec<PackedTimelines>) -> PackedTimelines {
         let mut joined = PackedTimelines::with_capacity_of(&tables);
         for table in tables {
@@ -132,6 +182,34 @@ impl PackedTimelines {
         joined
     }
 
+    /// Moves the encoded timelines to a file, unless `scratch` declines them. May block.
+    pub(crate) fn spill(&mut self, scratch: &dyn ScratchSpace) {
+        let size_bytes = self.bytes.len();
+        let mut chunks = self.bytes.chunks(WRITE_CHUNK_BYTES).map(Bytes::copy_from_slice);
+        let Some(file) = scratch.store(ScratchAccess::Job, size_bytes as u64, &mut chunks) else { return };
+        let checksums = (0..self.len()).map(|row| crc32c(&self.bytes[self.byte_range(row)])).collect();
+        self.spilled = Some(SpilledTimelines { file, size_bytes, checksums, first_read_error: OnceLock::new() });
+        self.bytes = Vec::new();
+    }
+
+    /// Fails if any timeline could not be read. Whatever was computed from the table must then be discarded.
+    pub(crate) fn check_reads(&self) -> Result<(), TrainError> {
+        let Some(error) = self.spilled.as_ref().and_then(|spilled| spilled.first_read_error.get()) else {
+            return Ok(());
+        };
+        Err(TrainError::Sink(format!("cannot read a scratch file: {error}; check the disk and train again")))
+    }
+
+    /// Returns the size of the encoded timelines, wherever they are.
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.spilled.as_ref().map_or(self.bytes.len(), |spilled| spilled.size_bytes)
+    }
+
+    fn byte_range(&self, row: usize) -> Range<usize> {
+        let end = self.rows.get(row + 1).map_or(self.size_bytes(), |next| next.start);
+        self.rows[row].start..end
+    }
+
     pub fn len(&self) -> usize {
         self.rows.len()
     }
@@ -140,17 +218,18 @@ impl PackedTimelines {
         self.rows.is_empty()
     }
 
-    /// Decodes a user's timeline. Panics if the row does not exist.
+    /// Decodes a user's timeline. Panics if the row does not exist. May block.
+    ///
+    /// A timeline that cannot be read from the file is empty, and the session then fails the phase.
     pub fn decode(&self, row: usize) -> UserTimeline {
-        let bytes = &self.bytes[self.rows[row].start..];
-        let deltas: DeltaTimeline<'_> = postcard::from_bytes(bytes).expect("`push` has encoded a timeline here");
-        UserTimeline {
-            id: deltas.id.into(),
-            trained: from_deltas(&deltas.trained),
-            held_out: from_deltas(&deltas.held_out),
-            held_out_repeats: from_deltas(&deltas.held_out_repeats),
-            cut_ms: deltas.cut_ms,
-            side_features: deltas.side_features,
+        let range = self.byte_range(row);
+        let Some(spilled) = &self.spilled else { return decode_timeline(&self.bytes[range]) };
+        match spilled.read(row, range) {
+            Ok(bytes) => decode_timeline(&bytes),
+            Err(error) => {
+                spilled.first_read_error.get_or_init(|| error);
+                UserTimeline::default()
+            }
         }
     }
 
@@ -206,6 +285,50 @@ mod tests {
         let mut table = PackedTimelines::default();
         table.push(timeline);
         table
+    }
+
+    /// A scratch space with a single file, which a test can damage.
+    #[derive(Clone, Default)]
+    struct SharedFile(Arc<parking_lot::Mutex<Vec<u8>>>);
+
+    impl ScratchSpace for SharedFile {
+        fn store(
+            &self,
+            _: ScratchAccess,
+            _: u64,
+            chunks: &mut dyn Iterator<Item = Bytes>,
+        ) -> Option<Box<dyn ScratchFile>> {
+            self.0.lock().extend(chunks.flatten());
+            Some(Box::new(self.clone()))
+        }
+    }
+
+    impl ScratchFile for SharedFile {
+        fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+            buffer.copy_from_slice(&self.0.lock()[offset as usize..][..buffer.len()]);
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn spilled_timelines_leave_memory_and_damage_to_them_is_reported() {
+        let timeline = |id: &str, item| UserTimeline {
+            id: id.into(),
+            trained: vec![Positive { item, ..delta_origin() }],
+            ..UserTimeline::default()
+        };
+        let timelines = [timeline("ada", 1), timeline("cleo", 700)];
+        let mut table = PackedTimelines::concat(timelines.iter().map(packed).collect());
+        let file = SharedFile::default();
+        table.spill(&file);
+        assert_eq!(table.bytes.capacity(), 0);
+        assert_eq!(Vec::from_iter(table.iter()), timelines);
+        table.check_reads().unwrap();
+
+        *file.0.lock().last_mut().unwrap() ^= 1;
+        assert_eq!(table.decode(0), timelines[0]);
+        table.decode(1);
+        assert!(table.check_reads().unwrap_err().to_string().contains("checksum"));
     }
 
     #[test]

@@ -255,12 +255,22 @@ impl TrainingSession {
             | TrainRequest::GetProgress => {
                 Err(TrainError::Internal("a session received a request that is not a training phase".into()))
             }
-        }?;
+        };
+        self.check_timeline_reads()?;
+        let response = response?;
         if self.stop.load(Ordering::Relaxed) {
             return Err(TrainError::Cancelled);
         }
         *last = Some((request, response.clone()));
         Ok(response)
+    }
+
+    /// Fails if a timeline could not be read from its file, which makes any result or other error unreliable.
+    fn check_timeline_reads(&self) -> Result<(), TrainError> {
+        match &self.state().users {
+            Some(users) => users.side.timelines.users.check_reads(),
+            None => Ok(()),
+        }
     }
 
     /// Frees what only the shuffle reads. All owners have finished it before an algorithm's first phase.
@@ -549,7 +559,11 @@ impl TrainingSession {
                 let encode = move || live_comparison::encode_comparable_items(&items, &liked_items, &*input);
                 self.cached_blob(blob, encode).await.map(BlobContent::from)
             }
-            BlobId::Algorithm(blob) => self.trainer()?.serve_blob(&blob).await,
+            BlobId::Algorithm(blob) => {
+                let content = self.trainer()?.serve_blob(&blob).await;
+                self.check_timeline_reads()?;
+                content
+            }
             BlobId::State { side, virtual_worker, step } => {
                 self.trainer()?.checkpoint(side, virtual_worker, step).map(BlobContent::from)
             }

@@ -19,6 +19,9 @@ use std::{
     },
 };
 
+/// Smaller timelines stay in memory, because reading one from a file costs a system call.
+const MIN_SPILLED_TIMELINE_BYTES: usize = 16 << 20;
+
 /// A worker's users, with the lists of rows that it exchanges with each owner.
 pub struct WorkerUsers {
     pub side: UserSide,
@@ -49,9 +52,13 @@ impl WorkerUsers {
         stop: &AtomicBool,
     ) -> Result<Arc<Self>, TrainError> {
         // A provisional algorithm may have split the users differently from the one that was finally chosen.
-        let side = match source.previous.filter(|(earlier, _)| earlier.algorithm.name == request.algorithm.name) {
+        let mut side = match source.previous.filter(|(earlier, _)| earlier.algorithm.name == request.algorithm.name) {
             Some((earlier, users)) if earlier.hold_out == request.hold_out => return Ok(users),
-            Some((_, users)) if request.hold_out.is_none() => users.side.without_holdout(),
+            Some((_, users)) if request.hold_out.is_none() => {
+                let side = users.side.without_holdout();
+                users.side.timelines.users.check_reads()?;
+                side
+            }
             _ => {
                 let batches = match source.unsplit {
                     Some(batches) => batches,
@@ -60,6 +67,11 @@ impl WorkerUsers {
                 split_users(context, request, batches, source.time_cut)?
             }
         };
+        if let Some(timelines) = Arc::get_mut(&mut side.timelines)
+            && timelines.users.size_bytes() >= MIN_SPILLED_TIMELINE_BYTES
+        {
+            timelines.users.spill(&*context.dependencies.scratch);
+        }
         Ok(Arc::new(Self::new(side, &request.assignment)))
     }
 

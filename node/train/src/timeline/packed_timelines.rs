@@ -182,7 +182,7 @@ impl PackedTimelines {
         joined
     }
 
-    /// Moves the encoded timelines to a file, unless `scratch` declines them. May block.
+    /// Moves the encoded timelines to a file. They stay in memory if `scratch` cannot write one. May block.
     pub(crate) fn spill(&mut self, scratch: &dyn ScratchSpace) {
         let size_bytes = self.bytes.len();
         let mut chunks = self.bytes.chunks(WRITE_CHUNK_BYTES).map(Bytes::copy_from_slice);
@@ -220,7 +220,7 @@ impl PackedTimelines {
 
     /// Decodes a user's timeline. Panics if the row does not exist. May block.
     ///
-    /// A timeline that cannot be read from the file is empty, and the session then fails the phase.
+    /// If the scratch file cannot be read, this returns an empty timeline, and the current phase of training fails.
     pub fn decode(&self, row: usize) -> UserTimeline {
         let range = self.byte_range(row);
         let Some(spilled) = &self.spilled else { return decode_timeline(&self.bytes[range]) };
@@ -289,9 +289,9 @@ mod tests {
 
     /// A scratch space with a single file, which a test can damage.
     #[derive(Clone, Default)]
-    struct SharedFile(Arc<parking_lot::Mutex<Vec<u8>>>);
+    struct InMemoryScratchFile(Arc<parking_lot::Mutex<Vec<u8>>>);
 
-    impl ScratchSpace for SharedFile {
+    impl ScratchSpace for InMemoryScratchFile {
         fn store(
             &self,
             _: ScratchAccess,
@@ -303,7 +303,7 @@ mod tests {
         }
     }
 
-    impl ScratchFile for SharedFile {
+    impl ScratchFile for InMemoryScratchFile {
         fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
             buffer.copy_from_slice(&self.0.lock()[offset as usize..][..buffer.len()]);
             Ok(())
@@ -319,7 +319,7 @@ mod tests {
         };
         let timelines = [timeline("ada", 1), timeline("cleo", 700)];
         let mut table = PackedTimelines::concat(timelines.iter().map(packed).collect());
-        let file = SharedFile::default();
+        let file = InMemoryScratchFile::default();
         table.spill(&file);
         assert_eq!(table.bytes.capacity(), 0);
         assert_eq!(Vec::from_iter(table.iter()), timelines);

@@ -35,7 +35,7 @@ use docent_checker::{BackendKind, ChaosScenario, Fault, FaultLayer, FaultTarget,
 use gateway_tracker::GatewayTracker;
 use history_writer::CheckedCollection;
 use metrics::RunMetrics;
-use monitor::ClusterMonitor;
+use monitor::{ClusterMonitor, PollIntervals};
 use phases::PhaseRunner;
 use process_backend::ProcessBackend;
 use serde::Serialize;
@@ -152,12 +152,11 @@ fn record_history(
     }
 
     let is_finished = AtomicBool::new(false);
-    let has_faults = !scenario.steps.is_empty() || scenario.space.is_some();
     let monitor = ClusterMonitor {
         history_writers: &history_writers,
         gateway_tracker: &gateway_tracker,
         is_stopped: &is_finished,
-        is_latency_test: scenario.expect.slowdown_max.is_some() && !has_faults,
+        poll_intervals: PollIntervals::for_schedule(&schedule),
     };
     let mut phase_runner = PhaseRunner::new(backend, scenario, *options, &history_writer, &gateway_tracker, &clients);
     let outcome = std::thread::scope(|scope| {

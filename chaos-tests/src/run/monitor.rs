@@ -6,22 +6,39 @@ use crate::run::gateway_tracker::GatewayTracker;
 use crate::run::history_writer::HistoryWriter;
 use crate::run::topology::{self, TopologyMove};
 use docent_checker::history::Observation;
-use docent_checker::{GroupName, MemberName};
+use docent_checker::{FaultSchedule, GroupName, MemberName};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Scope;
 use std::time::Duration;
 
-/// The interval at which a node's gauges are polled. A new leader is recorded at most two intervals plus one response
-/// time late.
-const GAUGE_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The interval at which the cluster metadata is polled.
-const METADATA_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The interval of both polls in a latency test. It has no failover to time, and frequent polls would distort its
-/// result: rendering the metrics page costs a node more than a query does.
-const LATENCY_TEST_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A new leader is recorded at most two such intervals plus one response time late.
+const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Short enough to see replica moves and planned changes of leaders.
+const CHANGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const NO_FAULT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time-out for one poll.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pauses between two polls of a node's gauges, and of the cluster metadata.
+#[derive(Clone, Copy, Debug)]
+pub struct PollIntervals {
+    gauges: Duration,
+    metadata: Duration,
+}
+
+impl PollIntervals {
+    /// Returns the longest intervals that show what the faults do. Rendering the metrics page costs a node more than a
+    /// query does, so needless polls would distort latencies, and overload a cluster that shares a small machine.
+    pub fn for_schedule(schedule: &FaultSchedule) -> PollIntervals {
+        if schedule.steps.is_empty() {
+            return PollIntervals { gauges: NO_FAULT_POLL_INTERVAL, metadata: NO_FAULT_POLL_INTERVAL };
+        }
+        let has_failover = schedule.steps.iter().any(|step| step.fault.kind().takes_down());
+        let gauges = if has_failover { FAILOVER_POLL_INTERVAL } else { CHANGE_POLL_INTERVAL };
+        PollIntervals { gauges, metadata: CHANGE_POLL_INTERVAL }
+    }
+}
 
 /// The state shared by the polling threads.
 #[derive(Debug)]
@@ -31,18 +48,12 @@ pub struct ClusterMonitor<'a> {
     /// The nodes to poll.
     pub gateway_tracker: &'a GatewayTracker,
     pub is_stopped: &'a AtomicBool,
-    /// Whether the scenario limits the latency of queries and injects no fault.
-    pub is_latency_test: bool,
+    pub poll_intervals: PollIntervals,
 }
 
 impl<'a> ClusterMonitor<'a> {
     fn is_running(&self) -> bool {
         !self.is_stopped.load(Ordering::SeqCst)
-    }
-
-    fn wait_for_next_poll(&self, usual_interval: Duration) {
-        let interval = if self.is_latency_test { LATENCY_TEST_POLL_INTERVAL } else { usual_interval };
-        std::thread::sleep(interval);
     }
 
     /// Spawns one thread that polls the cluster metadata and one per node, including nodes that join later. They run
@@ -60,7 +71,7 @@ impl<'a> ClusterMonitor<'a> {
                 for (history_writer, recorded) in self.history_writers.iter().zip(&mut recorded) {
                     self.poll_metadata(history_writer, recorded);
                 }
-                self.wait_for_next_poll(METADATA_POLL_INTERVAL);
+                std::thread::sleep(self.poll_intervals.metadata);
             }
         });
     }
@@ -87,7 +98,7 @@ impl<'a> ClusterMonitor<'a> {
                 }
             }
             previous_terms = led_terms;
-            self.wait_for_next_poll(GAUGE_POLL_INTERVAL);
+            std::thread::sleep(self.poll_intervals.gauges);
         }
     }
 

@@ -19,6 +19,8 @@ use crate::{GroupId, GroupLogState, JournalEntry, JournalError, PurgePoint};
 
 /// The memory that a cached entry uses in addition to its payload: the size of its structs, rounded up.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
+/// A full index grows by its length divided by this. Doubling would leave up to half of its memory unused.
+const GROWTH_DIVISOR: usize = 8;
 
 /// A log entry's term, and where to find its payload.
 struct IndexedEntry {
@@ -226,16 +228,25 @@ impl GroupMemoryIndex {
         first
     }
 
+    /// Makes room for `count` more entries.
+    fn reserve(&mut self, count: usize) {
+        let length = self.entries.len();
+        if length + count > self.entries.capacity() {
+            self.entries.reserve_exact(count.max(length / GROWTH_DIVISOR));
+        }
+    }
+
     /// Removes entries from `index` on.
     pub(crate) fn truncate_from(&mut self, index: u64) {
         let retained_count = usize::try_from(index.saturating_sub(self.first_index)).unwrap_or(usize::MAX);
         self.entries.truncate(retained_count);
     }
 
-    /// Removes entries up to and including `through`.
+    /// Removes entries up to and including `through`, and frees their memory.
     pub(crate) fn purge(&mut self, through: u64, marker: Bytes) {
         let purged_count = through.saturating_add(1).saturating_sub(self.first_index).min(self.entries.len() as u64);
         self.entries.drain(..usize::try_from(purged_count).unwrap_or(usize::MAX));
+        self.entries.shrink_to_fit();
         self.first_index += purged_count;
         self.purged = Some(PurgePoint { index: through, marker });
     }
@@ -256,7 +267,8 @@ impl MemoryIndexState {
     /// Estimates the memory of this index and of the writer's, which has the same entries.
     pub(crate) fn index_bytes(&self) -> u64 {
         let entry_count: usize = self.groups.values().map(|group| group.entries.len()).sum();
-        (entry_count * (size_of::<IndexedEntry>() + size_of::<DiskEntry>())) as u64
+        let capacity: usize = self.groups.values().map(|group| group.entries.capacity()).sum();
+        (capacity * size_of::<IndexedEntry>() + entry_count * size_of::<DiskEntry>()) as u64
     }
 
     /// Returns the group, creating it if necessary. Fails if the journal has stopped or the group is quarantined.
@@ -293,6 +305,7 @@ impl MemoryIndexState {
         if group.entries.is_empty() {
             group.first_index = start;
         }
+        group.reserve(entries.len());
         let mut ticketed = Vec::with_capacity(entries.len());
         for entry in entries {
             let ticket = self.next_ticket;
@@ -445,5 +458,19 @@ mod tests {
         state.record_locations(&[written(&new, 128)]);
         assert!(state.groups[&1].entries[0].cached_payload.is_none());
         assert_eq!(state.groups[&1].entries[0].location.map(|location| location.start.offset), Some(128));
+    }
+
+    #[test]
+    fn the_memory_of_an_index_follows_the_length_of_its_log() {
+        let mut state = MemoryIndexState::default();
+        for index in 1..=5_000 {
+            state.append(1, vec![JournalEntry { index, term: 1, payload: Bytes::new() }]).unwrap();
+        }
+        let capacity = state.groups[&1].entries.capacity();
+        assert!(capacity <= 5_625, "5,000 entries have a capacity of {capacity}");
+        assert!(state.index_bytes() >= (capacity * size_of::<IndexedEntry>() + 5_000 * size_of::<DiskEntry>()) as u64);
+
+        state.writable_group(1).unwrap().purge(4_900, Bytes::new());
+        assert_eq!(state.groups[&1].entries.capacity(), 100);
     }
 }

@@ -32,8 +32,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 const LENGTH_BYTES: usize = size_of::<u32>();
 /// The maximum size of a response header.
 const MAX_HEADER_BYTES: usize = 1 << 20;
-/// The free buffer space for each read from the socket, which is enough for several chunks.
-const READ_BUFFER_BYTES: usize = 256 << 10;
+/// The free buffer space for each read of a client, which is enough for several chunks.
+const CLIENT_READ_BYTES: usize = 256 << 10;
+/// The free buffer space for each read of the server. It is small, because an idle connection holds it.
+const SERVER_READ_BYTES: usize = 4 << 10;
 /// The timeout for an idle connection, and for a sender whose reader has stalled.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -41,15 +43,21 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 struct FramedSocket<S> {
     socket: S,
     read_buffer: BytesMut,
+    /// The free buffer space for each read from the socket.
+    read_bytes: usize,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
-    fn new(socket: S) -> FramedSocket<S> {
-        FramedSocket { socket, read_buffer: BytesMut::new() }
+    fn for_client(socket: S) -> FramedSocket<S> {
+        FramedSocket { socket, read_buffer: BytesMut::new(), read_bytes: CLIENT_READ_BYTES }
+    }
+
+    fn for_server(socket: S) -> FramedSocket<S> {
+        FramedSocket { socket, read_buffer: BytesMut::new(), read_bytes: SERVER_READ_BYTES }
     }
 
     async fn fill_buffer(&mut self) -> io::Result<()> {
-        self.read_buffer.reserve(READ_BUFFER_BYTES);
+        self.read_buffer.reserve(self.read_bytes);
         match self.socket.read_buf(&mut self.read_buffer).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
@@ -105,7 +113,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
 
 /// Serves bulk reads on one connection until the client closes it or it becomes idle.
 pub(crate) async fn serve(server: RpcServer, accepted: AcceptedConnection) -> Result<()> {
-    let mut socket = FramedSocket::new(accepted.move_to_current_runtime().map_err(client_lost_error)?);
+    let mut socket = FramedSocket::for_server(accepted.move_to_current_runtime().map_err(client_lost_error)?);
 
     while let Ok(Ok(request)) = tokio::time::timeout(IDLE_TIMEOUT, socket.read_frame(MAX_MESSAGE_BYTES)).await {
         let (header, mut chunks) = match open_bulk_response(&server, request).await {
@@ -194,7 +202,7 @@ impl BulkClient {
         let connected = self.background.run(connect).await.flatten();
         let stream =
             connected.map_err(|error| Error::new(ErrorKind::Unavailable, format!("{addr} is unreachable: {error}")))?;
-        let mut socket = FramedSocket::new(stream);
+        let mut socket = FramedSocket::for_client(stream);
         let reply = socket.send_request(request).await.map_err(connection_error)?;
         Ok((reply, socket))
     }
@@ -222,7 +230,7 @@ impl BulkChunkReader {
 
     fn return_to_pool(self) {
         // Wrap the socket again to drop its read buffer, which an idle connection does not need.
-        let socket = FramedSocket::new(self.socket.socket);
+        let socket = FramedSocket::for_client(self.socket.socket);
         self.client.idle_connections.lock().entry(self.node).or_default().push(socket);
     }
 }
@@ -230,13 +238,14 @@ impl BulkChunkReader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
 
     #[tokio::test]
     async fn frames_are_reassembled_however_the_bytes_are_split() {
         for buffer_bytes in 1..=20 {
             let (sender, receiver) = tokio::io::duplex(buffer_bytes);
-            let mut sender = FramedSocket::new(sender);
-            let mut receiver = FramedSocket::new(receiver);
+            let mut sender = FramedSocket::for_server(sender);
+            let mut receiver = FramedSocket::for_client(receiver);
             let send = async {
                 sender.send_frame(Bytes::from_static(b"a request")).await.unwrap();
                 sender.send_frame(Bytes::new()).await.unwrap();
@@ -263,6 +272,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_server_waits_with_a_small_buffer_and_still_reads_a_large_request() {
+        let (client, server) = tokio::io::duplex(1 << 20);
+        let mut client = FramedSocket::for_client(client);
+        let mut server = FramedSocket::for_server(server);
+        assert!(server.read_frame(MAX_MESSAGE_BYTES).now_or_never().is_none());
+        assert!(server.read_buffer.capacity() <= 8 << 10);
+
+        let request = Bytes::from(vec![7; 100_000]);
+        client.send_frame(request.clone()).await.unwrap();
+        assert_eq!(server.read_frame(MAX_MESSAGE_BYTES).await.unwrap(), request);
+    }
+
+    #[tokio::test]
     async fn a_malformed_response_is_rejected() {
         let cases: [(&[u8], &str); 3] = [
             (&[255; 9], "a frame of 4294967295 bytes"),
@@ -273,7 +295,7 @@ mod tests {
             let (client, mut server) = tokio::io::duplex(64);
             server.write_all(bytes).await.unwrap();
             server.shutdown().await.unwrap();
-            let message = FramedSocket::new(client).send_request(Bytes::new()).await.unwrap_err().to_string();
+            let message = FramedSocket::for_client(client).send_request(Bytes::new()).await.unwrap_err().to_string();
             assert!(message.contains(expected), "{message}");
         }
     }

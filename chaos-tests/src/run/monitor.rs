@@ -12,18 +12,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Scope;
 use std::time::Duration;
 
-/// A new leader is recorded at most two such intervals plus one response time late.
+/// The interval at which gauges are polled if a fault takes a member down. A new leader is recorded at most two such
+/// intervals plus one response time late.
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Short enough to see replica moves and planned changes of leaders.
+/// The interval of the other polls in a scenario with faults. It is short enough to see replica moves and planned
+/// changes of leaders.
 const CHANGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval of all polls in a scenario without faults.
 const NO_FAULT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time-out for one poll.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pauses between two polls of a node's gauges, and of the cluster metadata.
+/// How often the monitor polls.
 #[derive(Clone, Copy, Debug)]
 pub struct PollIntervals {
+    /// The pause between two polls of a node's gauges.
     gauges: Duration,
+    /// The pause between two polls of the cluster metadata.
     metadata: Duration,
 }
 

@@ -84,6 +84,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
         Ok(self.read_buffer.split_to(length).freeze())
     }
 
+    /// Reads a request, whose memory is freed when the caller drops it.
+    async fn read_request(&mut self) -> io::Result<Bytes> {
+        let request = self.read_frame(MAX_MESSAGE_BYTES).await?;
+        // The buffer shares the request's allocation, and would keep it for as long as the connection is open.
+        self.read_buffer = BytesMut::from(&self.read_buffer[..]);
+        Ok(request)
+    }
+
     /// Returns the bytes that have arrived of the current frame, of which `remaining_bytes` are unread. It waits only
     /// if none have arrived.
     async fn read_partial(&mut self, remaining_bytes: usize) -> io::Result<Bytes> {
@@ -115,7 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
 pub(crate) async fn serve(server: RpcServer, accepted: AcceptedConnection) -> Result<()> {
     let mut socket = FramedSocket::for_server(accepted.move_to_current_runtime().map_err(client_lost_error)?);
 
-    while let Ok(Ok(request)) = tokio::time::timeout(IDLE_TIMEOUT, socket.read_frame(MAX_MESSAGE_BYTES)).await {
+    while let Ok(Ok(request)) = tokio::time::timeout(IDLE_TIMEOUT, socket.read_request()).await {
         let (header, mut chunks) = match open_bulk_response(&server, request).await {
             Ok(BulkResponse { header, chunks }) => (Ok(header), chunks),
             Err(error) => (Err(error), stream::empty().boxed()),
@@ -272,16 +280,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_server_waits_with_a_small_buffer_and_still_reads_a_large_request() {
+    async fn the_server_waits_with_a_small_buffer_also_after_a_large_request() {
         let (client, server) = tokio::io::duplex(1 << 20);
         let mut client = FramedSocket::for_client(client);
         let mut server = FramedSocket::for_server(server);
-        assert!(server.read_frame(MAX_MESSAGE_BYTES).now_or_never().is_none());
-        assert!(server.read_buffer.capacity() <= 8 << 10);
+        let large_request = Bytes::from(vec![7; 100_000]);
+        client.send_frame(large_request.clone()).await.unwrap();
+        client.send_frame(Bytes::from_static(b"next")).await.unwrap();
 
-        let request = Bytes::from(vec![7; 100_000]);
-        client.send_frame(request.clone()).await.unwrap();
-        assert_eq!(server.read_frame(MAX_MESSAGE_BYTES).await.unwrap(), request);
+        let received = server.read_request().await.unwrap();
+        assert_eq!(received, large_request);
+        assert!(received.is_unique(), "the connection still holds the request's memory");
+        assert_eq!(&server.read_request().await.unwrap()[..], b"next");
+        assert!(server.read_request().now_or_never().is_none());
+        assert!(server.read_buffer.capacity() <= 8 << 10);
     }
 
     #[tokio::test]

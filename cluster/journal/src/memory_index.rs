@@ -19,7 +19,8 @@ use crate::{GroupId, GroupLogState, JournalEntry, JournalError, PurgePoint};
 
 /// The memory that a cached entry uses in addition to its payload: the size of its structs, rounded up.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
-/// A full index grows by its length divided by this. Doubling would leave up to half of its memory unused.
+/// When a group's index is full, its capacity grows by 1/`GROWTH_DIVISOR` of its length. The default, doubling, would
+/// leave up to half of it unused.
 const GROWTH_DIVISOR: usize = 8;
 
 /// A log entry's term, and where to find its payload.
@@ -228,7 +229,7 @@ impl GroupMemoryIndex {
         first
     }
 
-    /// Makes room for `count` more entries.
+    /// Makes room for `count` more entries. A full index grows as [`GROWTH_DIVISOR`] says, or by `count` if that is more.
     fn reserve(&mut self, count: usize) {
         let length = self.entries.len();
         if length + count > self.entries.capacity() {

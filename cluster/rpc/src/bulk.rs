@@ -32,9 +32,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 const LENGTH_BYTES: usize = size_of::<u32>();
 /// The maximum size of a response header.
 const MAX_HEADER_BYTES: usize = 1 << 20;
-/// The free buffer space for each read of a client, which is enough for several chunks.
+/// The bytes that a client reserves in its read buffer before each read from the socket: enough for several chunks.
 const CLIENT_READ_BYTES: usize = 256 << 10;
-/// The free buffer space for each read of the server. It is small, because an idle connection holds it.
+/// The bytes that the server reserves in its read buffer before each read from the socket. They are few, because a
+/// connection keeps them while it waits for a request.
 const SERVER_READ_BYTES: usize = 4 << 10;
 /// The timeout for an idle connection, and for a sender whose reader has stalled.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,15 +44,17 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 struct FramedSocket<S> {
     socket: S,
     read_buffer: BytesMut,
-    /// The free buffer space for each read from the socket.
+    /// The bytes reserved in the read buffer before each read from the socket.
     read_bytes: usize,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
+    /// Wraps the end of a connection that sends requests and reads responses.
     fn for_client(socket: S) -> FramedSocket<S> {
         FramedSocket { socket, read_buffer: BytesMut::new(), read_bytes: CLIENT_READ_BYTES }
     }
 
+    /// Wraps the end of a connection that reads requests and sends responses.
     fn for_server(socket: S) -> FramedSocket<S> {
         FramedSocket { socket, read_buffer: BytesMut::new(), read_bytes: SERVER_READ_BYTES }
     }

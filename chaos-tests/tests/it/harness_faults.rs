@@ -90,7 +90,12 @@ fn a_node_serves_with_a_wrong_clock_a_slow_disk_and_little_cpu_but_exits_when_a_
     inject(&mut backend, "sync-error node-3");
     let _refused = client.ingest(&events[..1]);
     let status = backend.cluster_mut().nodes[2].wait_for_exit(WAIT_TIMEOUT).unwrap();
-    assert_eq!(status.code(), Some(1), "a failed sync must stop the process");
+    let log = backend.cluster().nodes[2].log_tail(100);
+    assert_eq!(status.code(), Some(1), "a failed sync must stop the process with an error, not {status}:\n{log}");
+    assert!(
+        log.contains("\nerror: ") && !log.contains("panicked"),
+        "the log must give the error, and no panic:\n{log}"
+    );
     let seen = backend.observe();
     assert!(
         seen.iter().any(|one| matches!(one, Observation::Counter { counter: ObservationKind::SyncErrors, .. })),

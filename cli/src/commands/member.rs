@@ -6,6 +6,7 @@ use crate::trace_export::TraceExport;
 use docent_backup::scheduled::write_scheduled_backup;
 use docent_commands::error::{CliError, ExitStatusCode, Result};
 use docent_commands::member_flags::MemberArgs;
+use docent_commands::output;
 use docent_commands::signals::ShutdownSignals;
 use docent_coordinator::{Coordinator, CoordinatorSettings};
 use docent_node::{Node, NodeSettings};
@@ -13,6 +14,7 @@ use docent_runtime::{OnExit, Supervisor, telemetry};
 use docent_transport::ApiServer;
 use docent_types::sabotage::{self, Bug};
 use docent_types::{Error, ErrorKind};
+use std::convert::Infallible;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,7 +122,7 @@ async fn run_until_shutdown<M, F: Future<Output = bool>>(
     let mut signals = ShutdownSignals::listen()?;
     let member = tokio::select! {
         started = start => started.map_err(startup_error)?,
-        fatal = supervisor.wait_fatal() => return Err(CliError::failed(fatal)),
+        never = exit_on_fatal_error(&supervisor) => match never {},
         name = signals.next() => {
             tracing::info!(signal = name, "{role} received a signal during startup and exits");
             return Ok(());
@@ -128,8 +130,7 @@ async fn run_until_shutdown<M, F: Future<Output = bool>>(
     };
     tracing::info!("{role} started");
     tokio::select! {
-        // Skip the graceful shutdown: the state of the disk may be unknown, and recovery does not depend on it.
-        fatal = supervisor.wait_fatal() => return Err(CliError::failed(fatal)),
+        never = exit_on_fatal_error(&supervisor) => match never {},
         name = signals.next() => tracing::info!(signal = name, "{role} is shutting down"),
     }
     // Further signals are ignored. The kernel sends several when a multithreaded parent dies, and the shutdown has a
@@ -138,6 +139,16 @@ async fn run_until_shutdown<M, F: Future<Output = bool>>(
         tracing::warn!("{role} did not shut down cleanly; no acknowledged write is lost");
     }
     Ok(())
+}
+
+/// Waits for a fatal task error, prints it, and ends the process without running any destructor.
+///
+/// The state of the disk may be unknown, and recovery depends on no cleanup. The destructors of the stores would write
+/// to that disk again, and sled's panics if its sync fails.
+async fn exit_on_fatal_error(supervisor: &Supervisor) -> Infallible {
+    let message = supervisor.wait_fatal().await;
+    output::print_note(format!("error: {message}"));
+    std::process::exit(ExitStatusCode::Failed as i32)
 }
 
 /// Converts a member's startup error. An invalid setting gets the exit code of a usage error.

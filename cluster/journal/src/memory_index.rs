@@ -229,7 +229,8 @@ impl GroupMemoryIndex {
         first
     }
 
-    /// Makes room for `count` more entries. A full index grows as [`GROWTH_DIVISOR`] says, or by `count` if that is more.
+    /// Makes room for `count` more entries. If they do not fit, the index reserves an eighth of its length, or `count`
+    /// entries if that is more.
     fn reserve(&mut self, count: usize) {
         let length = self.entries.len();
         if length + count > self.entries.capacity() {

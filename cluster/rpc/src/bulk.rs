@@ -49,12 +49,12 @@ struct FramedSocket<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
-    /// Wraps the end of a connection that sends requests and reads responses.
+    /// Wraps a client's socket, with a large read buffer for responses.
     fn for_client(socket: S) -> FramedSocket<S> {
         FramedSocket { socket, read_buffer: BytesMut::new(), read_bytes: CLIENT_READ_BYTES }
     }
 
-    /// Wraps the end of a connection that reads requests and sends responses.
+    /// Wraps the server's socket, with a small read buffer for requests.
     fn for_server(socket: S) -> FramedSocket<S> {
         FramedSocket { socket, read_buffer: BytesMut::new(), read_bytes: SERVER_READ_BYTES }
     }

@@ -54,6 +54,18 @@ fn a_disk_can_be_filled_made_read_only_and_repaired() {
     assert_eq!(disk::leftovers_for_pid(std::process::id()), Vec::<String>::new());
 }
 
+/// Fails the syncs of node 3, checks that it exits with status 1 and without a panic, and returns the end of its log.
+fn stop_node_3_by_a_failed_sync(backend: &mut LocalBackend) -> String {
+    inject(backend, "sync-error node-3");
+    let event = json!({ "user_id": "u0", "item_id": "i1", "type": "like" });
+    let _refused = backend.cluster().client(2).ingest(&[event]);
+    let status = backend.cluster_mut().nodes[2].wait_for_exit(WAIT_TIMEOUT).unwrap();
+    let log = backend.cluster().nodes[2].log_tail(100);
+    assert_eq!(status.code(), Some(1), "a failed sync must stop the process with an error, not {status}:\n{log}");
+    assert!(!log.contains("panicked"), "the node must not panic:\n{log}");
+    log
+}
+
 /// Injects the faults one after another into the same cluster, which must recover each time.
 #[test]
 fn a_node_serves_with_a_wrong_clock_a_slow_disk_and_little_cpu_but_exits_when_a_sync_fails() {
@@ -87,20 +99,19 @@ fn a_node_serves_with_a_wrong_clock_a_slow_disk_and_little_cpu_but_exits_when_a_
     inject(&mut backend, "heal node-3 everything");
     assert_eq!(client.ingest(&[event("healed", 1)]).unwrap(), ["accepted"]);
 
-    inject(&mut backend, "sync-error node-3");
-    let _refused = client.ingest(&events[..1]);
-    let status = backend.cluster_mut().nodes[2].wait_for_exit(WAIT_TIMEOUT).unwrap();
-    let log = backend.cluster().nodes[2].log_tail(100);
-    assert_eq!(status.code(), Some(1), "a failed sync must stop the process with an error, not {status}:\n{log}");
-    assert!(
-        log.contains("\nerror: ") && !log.contains("panicked"),
-        "the log must give the error, and no panic:\n{log}"
-    );
+    let log = stop_node_3_by_a_failed_sync(&mut backend);
+    assert!(log.contains("\nerror: "), "the log must give the error:\n{log}");
     let seen = backend.observe();
     assert!(
         seen.iter().any(|one| matches!(one, Observation::Counter { counter: ObservationKind::SyncErrors, .. })),
         "{seen:?}"
     );
+    backend.cluster_mut().nodes[2].arguments.extend(["--output", "json"]);
+    inject(&mut backend, "heal all everything");
+    backend.cluster_mut().wait_ready(WAIT_TIMEOUT).unwrap();
+
+    let log = stop_node_3_by_a_failed_sync(&mut backend);
+    assert!(log.contains("\n{\"error\":"), "the log must give the error as JSON:\n{log}");
     inject(&mut backend, "heal all everything");
     backend.cluster_mut().wait_ready(WAIT_TIMEOUT).unwrap();
 

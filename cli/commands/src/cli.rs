@@ -15,7 +15,6 @@ use crate::member_flags::{CheckArgs, ConfigCommand, DataDirCommand, MemberArgs};
 use crate::output;
 use crate::path_arguments;
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
-use docent_api::errors::ErrorResponse;
 use futures::future::LocalBoxFuture;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -190,9 +189,9 @@ pub trait BinaryCommands {
     /// Returns true for a build that is too slow for production, which servers then say when they start.
     fn is_unoptimised(&self) -> bool;
     /// Runs `docent coordinator`.
-    fn run_coordinator<'a>(&self, args: &'a MemberArgs) -> CommandFuture<'a>;
+    fn run_coordinator<'a>(&self, flags: &'a GlobalFlags, args: &'a MemberArgs) -> CommandFuture<'a>;
     /// Runs `docent node`.
-    fn run_node<'a>(&self, args: &'a MemberArgs) -> CommandFuture<'a>;
+    fn run_node<'a>(&self, flags: &'a GlobalFlags, args: &'a MemberArgs) -> CommandFuture<'a>;
     /// Runs `docent config check`.
     fn check_config(&self, flags: &GlobalFlags, args: &CheckArgs) -> Result<()>;
     /// Runs `docent data-dir`.
@@ -224,16 +223,11 @@ pub fn main(binary: &dyn BinaryCommands) -> ExitCode {
     let command = help::with_grouped_commands(path_arguments::reject_urls(root_command(binary)));
     let matches = help::hide_rarely_used(command).get_matches();
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let is_json = cli.flags.is_json();
+    let output_format = cli.flags.output;
     match check_collection_flag(&mut cli.flags, &matches).and_then(|()| run_in_runtime(cli, binary)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            if is_json {
-                let response = ErrorResponse { error: (*failure.error).into() };
-                output::print_note(serde_json::json!(response).to_string());
-            } else {
-                output::print_note(format!("error: {failure}"));
-            }
+            failure.print(output_format);
             ExitCode::from(failure.exit_code as u8)
         }
     }
@@ -277,8 +271,8 @@ async fn dispatch(cli: Cli, binary: &dyn BinaryCommands) -> Result<()> {
     match cli.command {
         CliCommand::Up(args) => up::run(flags, &args).await,
         CliCommand::Demo(args) => demo::run(&args).await,
-        CliCommand::Coordinator(args) => binary.run_coordinator(&args).await,
-        CliCommand::Node(args) => binary.run_node(&args).await,
+        CliCommand::Coordinator(args) => binary.run_coordinator(flags, &args).await,
+        CliCommand::Node(args) => binary.run_node(flags, &args).await,
         CliCommand::Config(ConfigCommand::Check(args)) => binary.check_config(flags, &args),
         CliCommand::Config(ConfigCommand::Export) => apply::run_export(flags).await,
         CliCommand::Apply(args) => apply::run(flags, &args).await,

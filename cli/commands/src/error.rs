@@ -1,5 +1,7 @@
 //! The error type of all commands: a message, a hint on what to do next, and the process's exit code.
 
+use crate::output::{self, OutputFormat};
+use docent_api::errors::ErrorResponse;
 use docent_backup::error::{BackupError, FailureOrigin};
 use docent_client::AddressError;
 use docent_object_storage::Location;
@@ -84,6 +86,17 @@ impl CliError {
     pub fn with_hint(mut self, hint: impl Into<String>) -> CliError {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// Prints the error to stderr: as text with its hint, or as one line of JSON in the form of the API's errors.
+    pub fn print(&self, format: OutputFormat) {
+        match format {
+            OutputFormat::Table => output::print_note(format!("error: {self}")),
+            OutputFormat::Json => {
+                let response = ErrorResponse { error: Error::clone(&self.error).into() };
+                output::print_note(serde_json::json!(response).to_string());
+            }
+        }
     }
 }
 

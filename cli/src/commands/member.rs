@@ -5,8 +5,9 @@ use crate::member_settings::{self, LoadedSettings};
 use crate::trace_export::TraceExport;
 use docent_backup::scheduled::write_scheduled_backup;
 use docent_commands::error::{CliError, ExitStatusCode, Result};
+use docent_commands::global_flags::GlobalFlags;
 use docent_commands::member_flags::MemberArgs;
-use docent_commands::output;
+use docent_commands::output::OutputFormat;
 use docent_commands::signals::ShutdownSignals;
 use docent_coordinator::{Coordinator, CoordinatorSettings};
 use docent_node::{Node, NodeSettings};
@@ -14,8 +15,8 @@ use docent_runtime::{OnExit, Supervisor, telemetry};
 use docent_transport::ApiServer;
 use docent_types::sabotage::{self, Bug};
 use docent_types::{Error, ErrorKind};
-use std::convert::Infallible;
 use std::future::Future;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use std::time::Duration;
 const COORDINATOR_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a coordinator.
-pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
+pub async fn run_coordinator(flags: &GlobalFlags, args: &MemberArgs) -> Result<()> {
     // A coordinator holds no items, so it never turns them on again.
     docent_node::models::huge_pages::defer();
     let LoadedSettings { settings, warnings, .. } = member_settings::load::<CoordinatorSettings>(args)?;
@@ -41,7 +42,7 @@ pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
         supervisor.clone(),
         Some(metrics),
     );
-    run_until_shutdown("coordinator", start, supervisor, |coordinator| {
+    run_until_shutdown("coordinator", flags.output, start, supervisor, |coordinator| {
         coordinator.shutdown(COORDINATOR_SHUTDOWN_TIMEOUT)
     })
     .await?;
@@ -50,7 +51,7 @@ pub async fn run_coordinator(args: &MemberArgs) -> Result<()> {
 }
 
 /// Runs a node.
-pub async fn run_node(args: &MemberArgs) -> Result<()> {
+pub async fn run_node(flags: &GlobalFlags, args: &MemberArgs) -> Result<()> {
     docent_node::models::huge_pages::defer();
     let LoadedSettings { settings, warnings, .. } = member_settings::load::<NodeSettings>(args)?;
     let metrics = telemetry::start(&settings.telemetry).map_err(CliError::usage)?;
@@ -87,7 +88,7 @@ pub async fn run_node(args: &MemberArgs) -> Result<()> {
         })?;
         Ok(node)
     };
-    run_until_shutdown("node", start, supervisor, Node::shutdown).await?;
+    run_until_shutdown("node", flags.output, start, supervisor, Node::shutdown).await?;
     trace_export.flush();
     Ok(())
 }
@@ -115,14 +116,18 @@ fn activate_planted_bug() -> Result<()> {
 /// `stop` shuts the member down, and returns whether it did so cleanly.
 async fn run_until_shutdown<M, F: Future<Output = bool>>(
     role: &str,
+    output_format: OutputFormat,
     start: impl Future<Output = Result<M, Error>>,
     supervisor: Supervisor,
     stop: impl FnOnce(M) -> F,
 ) -> Result<()> {
     let mut signals = ShutdownSignals::listen()?;
+    // `select!` drops its futures before it runs a handler. It only borrows this one, so that a fatal error during
+    // startup does not run the destructors of the stores.
+    let mut start = pin!(start);
     let member = tokio::select! {
-        started = start => started.map_err(startup_error)?,
-        never = exit_on_fatal_error(&supervisor) => match never {},
+        started = &mut start => started.map_err(startup_error)?,
+        message = supervisor.wait_fatal() => exit_with_fatal_error(message, output_format),
         name = signals.next() => {
             tracing::info!(signal = name, "{role} received a signal during startup and exits");
             return Ok(());
@@ -130,7 +135,7 @@ async fn run_until_shutdown<M, F: Future<Output = bool>>(
     };
     tracing::info!("{role} started");
     tokio::select! {
-        never = exit_on_fatal_error(&supervisor) => match never {},
+        message = supervisor.wait_fatal() => exit_with_fatal_error(message, output_format),
         name = signals.next() => tracing::info!(signal = name, "{role} is shutting down"),
     }
     // Further signals are ignored. The kernel sends several when a multithreaded parent dies, and the shutdown has a
@@ -141,14 +146,14 @@ async fn run_until_shutdown<M, F: Future<Output = bool>>(
     Ok(())
 }
 
-/// Waits for a fatal task error, prints it, and ends the process without running any destructor.
+/// Prints the error of a task, and ends the process with exit status 1 without running any destructor.
 ///
 /// The state of the disk may be unknown, and recovery depends on no cleanup. The destructors of the stores would write
 /// to that disk again, and sled's panics if its sync fails.
-async fn exit_on_fatal_error(supervisor: &Supervisor) -> Infallible {
-    let message = supervisor.wait_fatal().await;
-    output::print_note(format!("error: {message}"));
-    std::process::exit(ExitStatusCode::Failed as i32)
+fn exit_with_fatal_error(message: String, output_format: OutputFormat) -> ! {
+    let failure = CliError::failed(message);
+    failure.print(output_format);
+    std::process::exit(failure.exit_code as i32)
 }
 
 /// Converts a member's startup error. An invalid setting gets the exit code of a usage error.

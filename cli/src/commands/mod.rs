@@ -26,12 +26,12 @@ impl BinaryCommands for DocentBinary {
         cfg!(unoptimised)
     }
 
-    fn run_coordinator<'a>(&self, args: &'a MemberArgs) -> CommandFuture<'a> {
-        Box::pin(member::run_coordinator(args))
+    fn run_coordinator<'a>(&self, flags: &'a GlobalFlags, args: &'a MemberArgs) -> CommandFuture<'a> {
+        Box::pin(member::run_coordinator(flags, args))
     }
 
-    fn run_node<'a>(&self, args: &'a MemberArgs) -> CommandFuture<'a> {
-        Box::pin(member::run_node(args))
+    fn run_node<'a>(&self, flags: &'a GlobalFlags, args: &'a MemberArgs) -> CommandFuture<'a> {
+        Box::pin(member::run_node(flags, args))
     }
 
     fn check_config(&self, flags: &GlobalFlags, args: &CheckArgs) -> Result<()> {

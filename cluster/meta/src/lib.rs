@@ -28,7 +28,7 @@ const MAX_VALUE_BYTES: usize = 64 << 20;
 #[non_exhaustive]
 pub enum MetaStoreError {
     /// The database cannot be opened.
-    #[error("cannot open metadata in {}: {message}; is another docent running on this directory?", path.display())]
+    #[error("cannot open metadata in {}: {message}", path.display())]
     Open { path: PathBuf, message: String },
     /// Reading or writing failed.
     #[error("cannot read or write metadata in {}: {message}", path.display())]
@@ -189,6 +189,13 @@ mod tests {
         let _first = LocalMetaStore::open(dir.path()).unwrap();
         let error = LocalMetaStore::open(dir.path()).unwrap_err();
         assert!(error.to_string().contains("another docent"), "{error}");
+    }
+
+    #[test]
+    fn another_process_is_not_blamed_for_an_io_error() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let message = LocalMetaStore::open(file.path()).unwrap_err().to_string();
+        assert!(message.contains("Not a directory") && !message.contains("another docent"), "{message}");
     }
 
     #[test]

@@ -32,8 +32,18 @@ pub(crate) struct SledTable {
 impl SledTable {
     pub(crate) fn open(path: &Path) -> Result<SledTable> {
         let config = sled::Config::new().path(path).flush_every_ms(None).cache_capacity(8 << 20);
-        Ok(SledTable { db: config.open().map_err(error_message)?, path: path.to_owned() })
+        Ok(SledTable { db: config.open().map_err(open_error_message)?, path: path.to_owned() })
     }
+}
+
+/// Describes a failure to open the database, with the likely cause if it is locked.
+fn open_error_message(error: sled::Error) -> String {
+    let message = error.to_string();
+    // sled gives a lock that is held the kind `Other`, so only the text identifies it.
+    if message.contains("could not acquire lock") {
+        return format!("{message}; is another docent running on this directory?");
+    }
+    message
 }
 
 impl MetaTable for SledTable {

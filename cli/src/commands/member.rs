@@ -122,8 +122,8 @@ async fn run_until_shutdown<M, F: Future<Output = bool>>(
     stop: impl FnOnce(M) -> F,
 ) -> Result<()> {
     let mut signals = ShutdownSignals::listen()?;
-    // `select!` drops its futures before it runs a handler. It only borrows this one, so that a fatal error during
-    // startup does not run the destructors of the stores.
+    // `select!` drops its futures before it runs a handler. It only borrows this one, so that a task's fatal error
+    // during startup does not run the destructors of the stores.
     let mut start = pin!(start);
     let member = tokio::select! {
         started = &mut start => started.map_err(startup_error)?,

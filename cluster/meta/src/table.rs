@@ -39,7 +39,7 @@ impl SledTable {
 /// Describes a failure to open the database, with the likely cause if it is locked.
 fn open_error_message(error: sled::Error) -> String {
     let message = error.to_string();
-    // sled gives a lock that is held the kind `Other`, so only the text identifies it.
+    // sled reports a held lock as `ErrorKind::Other`, so only the text identifies it.
     if message.contains("could not acquire lock") {
         return format!("{message}; is another docent running on this directory?");
     }

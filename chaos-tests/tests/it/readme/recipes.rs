@@ -27,6 +27,7 @@ impl RecipeOutput {
 }
 
 /// Runs all blocks of a recipe. The first starts the cluster, and one called `environment` applies to all later ones.
+/// One called `import` must import recent events.
 fn run_recipe(name: &str) -> RecipeOutput {
     let blocks = docs::code_blocks(&format!("docs/recipes/{name}.md")).unwrap();
     let (up, steps) = blocks.split_first().unwrap();
@@ -49,8 +50,20 @@ fn run_recipe(name: &str) -> RecipeOutput {
         let script = format!("{environment}{}", step.text).replace("127.0.0.1:7501", &node);
         let printed = shell.run(&["bash", "-euo", "pipefail", "-c"], &script).unwrap();
         printed_by_block.insert(step.name.clone(), printed);
+        if step.name == "import" {
+            wait_for_live_counts(&shell, &node);
+        }
     }
     RecipeOutput(printed_by_block)
+}
+
+/// Waits until the live counts have imported events of the last week. They follow within seconds, which a reader does not
+/// notice, but a fast machine can run a whole recipe in that time.
+fn wait_for_live_counts(shell: &ReaderShell, node: &str) {
+    let request = format!(r#"curl -sS http://{node}/v1/recommend -d '{{"list": "popular", "window": "7d"}}'"#);
+    crate::support::eventually("the live counts have the imported events", || {
+        shell.run(&["bash", "-c"], &request).unwrap().contains(r#""source":"popular""#)
+    });
 }
 
 #[test]

@@ -54,7 +54,8 @@ fn a_disk_can_be_filled_made_read_only_and_repaired() {
     assert_eq!(disk::leftovers_for_pid(std::process::id()), Vec::<String>::new());
 }
 
-/// Fails the syncs of node 3, checks that it exits with status 1 and without a panic, and returns the end of its log.
+/// Makes every disk sync of node 3 fail, and sends it an event. Checks that the node exits with status 1 and without a
+/// panic, and returns the end of its log.
 fn stop_node_3_by_a_failed_sync(backend: &mut LocalBackend) -> String {
     inject(backend, "sync-error node-3");
     let event = json!({ "user_id": "u0", "item_id": "i1", "type": "like" });

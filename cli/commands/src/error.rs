@@ -88,7 +88,8 @@ impl CliError {
         self
     }
 
-    /// Prints the error to stderr: as text with its hint, or as one line of JSON in the form of the API's errors.
+    /// Prints the error to stderr. As text, it includes the hint. As JSON, it is one line with the fields of an error
+    /// response of the HTTP API, and has no hint.
     pub fn print(&self, format: OutputFormat) {
         match format {
             OutputFormat::Table => output::print_note(format!("error: {self}")),

@@ -146,7 +146,7 @@ async fn run_until_shutdown<M, F: Future<Output = bool>>(
     Ok(())
 }
 
-/// Prints the error of a task, and ends the process with exit status 1 without running any destructor.
+/// Prints the fatal error of a background task, and exits with status 1 without running any destructor.
 ///
 /// The state of the disk may be unknown, and recovery depends on no cleanup. The destructors of the stores would write
 /// to that disk again, and sled's panics if its sync fails.

@@ -36,7 +36,7 @@ impl SledTable {
     }
 }
 
-/// Describes a failure to open the database, with the likely cause if it is locked.
+/// Returns the message for a failure to open sled. If the directory is locked, it asks whether another process uses it.
 fn open_error_message(error: sled::Error) -> String {
     let message = error.to_string();
     // sled reports a held lock as `ErrorKind::Other`, so only the text identifies it.

@@ -26,8 +26,8 @@ impl RecipeOutput {
     }
 }
 
-/// Runs all blocks of a recipe. The first starts the cluster, and one called `environment` applies to all later ones.
-/// One called `import` must import recent events.
+/// Runs all code blocks of a recipe. The first starts the cluster, and a block named `environment` applies to all later
+/// ones. After a block named `import`, it waits for popular items, so that block must import events of the last week.
 fn run_recipe(name: &str) -> RecipeOutput {
     let blocks = docs::code_blocks(&format!("docs/recipes/{name}.md")).unwrap();
     let (up, steps) = blocks.split_first().unwrap();
@@ -57,8 +57,8 @@ fn run_recipe(name: &str) -> RecipeOutput {
     RecipeOutput(printed_by_block)
 }
 
-/// Waits until the live counts have imported events of the last week. They follow within seconds, which a reader does not
-/// notice, but a fast machine can run a whole recipe in that time.
+/// Waits until the list of last week's popular items is not empty. New events reach that list after a few seconds, and
+/// a fast machine can run a whole recipe in that time.
 fn wait_for_live_counts(shell: &ReaderShell, node: &str) {
     let request = format!(r#"curl -sS http://{node}/v1/recommend -d '{{"list": "popular", "window": "7d"}}'"#);
     crate::support::eventually("the live counts have the imported events", || {

@@ -398,7 +398,20 @@ async fn gradient_steps_out_of_order_or_out_of_range_are_rejected() {
 #[tokio::test]
 async fn a_cancelled_job_stops_and_frees_its_sessions() {
     let data = TestDataset::planted(100, 60);
-    let cluster = TrainingFixture::healthy(2, &data);
+    assert_job_stops_when_cancelled(&TrainingFixture::healthy(2, &data)).await;
+}
+
+/// Regression test. The driver noticed a cancellation only while it waited for a worker.
+#[tokio::test]
+async fn a_cancelled_job_stops_even_if_its_workers_always_respond_at_once() {
+    let data = TestDataset::planted(100, 60);
+    let cluster = TrainingFixture::new(2, &data, Box::new(|_, _| false));
+    // Without this, tokio would make the driver yield after a number of operations.
+    tokio::task::unconstrained(assert_job_stops_when_cancelled(&cluster)).await;
+}
+
+/// Cancels a job on the two workers of `cluster` after its second epoch, and asserts that it does nothing further.
+async fn assert_job_stops_when_cancelled(cluster: &TrainingFixture) {
     let cancel = CancellationToken::new();
     let seen = Mutex::new(Vec::new());
     let progress = |progress: docent_train::TrainingProgress| {

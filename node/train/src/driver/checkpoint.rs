@@ -202,7 +202,9 @@ impl JobContext<'_> {
             checkpoint_replicas: checkpoint_replicas.clone(),
             driver_state: driver_state.into(),
         };
-        if let Err(error) = self.exchange(&self.plan.nodes(), &request).await {
+        if let Err(error) = self.exchange(&self.plan.nodes(), &request).await
+            && !self.cancel.is_cancelled()
+        {
             tracing::warn!(job = self.plan.job, step, %error, "cannot save a checkpoint; continuing without it");
         }
         self.last_checkpoint_at = self.now();

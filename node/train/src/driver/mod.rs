@@ -256,10 +256,6 @@ impl<'a> JobContext<'a> {
         run: u8,
         saved: Option<SavedCheckpoint>,
     ) -> Result<TrainedModel, TrainError> {
-        // Workers with cached users may respond without ever yielding, so cancellation might otherwise go unnoticed.
-        if self.cancel.is_cancelled() {
-            return Err(TrainError::Cancelled);
-        }
         let request = self.open_session_request(run);
         let key = request.key;
         self.run = run;
@@ -522,8 +518,13 @@ impl<'a> JobContext<'a> {
         Ok(messages)
     }
 
-    /// Sends a request to one worker, retrying after transport errors.
+    /// Sends a request to one worker, retrying after transport errors. A cancelled job sends nothing, and gets
+    /// [`TrainError::Cancelled`].
     pub async fn call_worker(&self, node: u64, request: &TrainRequest) -> Result<TrainResponse, TrainError> {
+        // `TrainingDriver::run` notices a cancellation only when the job waits, and a local worker may respond at once.
+        if self.cancel.is_cancelled() {
+            return Err(TrainError::Cancelled);
+        }
         blob::retry(|| self.transport.call(node, request.clone(), self.plan.phase_timeout)).await
     }
 

@@ -392,13 +392,8 @@ impl Coordinator {
     /// Transfers leadership to the most up-to-date voter, if possible, so that the others need not wait for an
     /// election.
     async fn transfer_leadership(&self) {
-        let status = self.group.status();
-        if !status.is_leader() {
-            return;
-        }
-        let voters = status.matched_indexes.iter().filter(|(replica, _)| status.voters.contains(replica));
-        if let Some((successor, _)) = voters.max_by_key(|(_, matched)| **matched)
-            && let Err(error) = self.group.transfer_leadership(*successor, LEADERSHIP_TRANSFER_TIMEOUT).await
+        if let Some(successor) = self.group.choose_successor()
+            && let Err(error) = self.group.transfer_leadership(successor, LEADERSHIP_TRANSFER_TIMEOUT).await
         {
             tracing::debug!(%error, "leadership transfer failed");
         }

@@ -1118,15 +1118,9 @@ async fn transfer_all_leaderships(replicas: &LocalReplicas, timeout: Duration) {
     }
 }
 
-/// Transfers a shard's leadership to the other voter with the longest log among those with free disk space. Returns
-/// true on success.
+/// Transfers a shard's leadership to another voter. Returns true on success.
 async fn transfer_leadership(replica: &LocalReplica) -> bool {
-    let status = replica.group.status();
-    let candidates =
-        status.voters.iter().copied().filter(|&voter| voter != status.replica && replica.group.has_free_space(voter));
-    let Some(successor) = candidates.max_by_key(|voter| status.matched_indexes.get(voter).copied().flatten()) else {
-        return false;
-    };
+    let Some(successor) = replica.group.choose_successor() else { return false };
     let result = replica.group.transfer_leadership(successor, LEADERSHIP_TRANSFER_TIMEOUT).await;
     if let Err(error) = &result {
         tracing::debug!(shard = %replica.shard_id, %error, "could not transfer leadership");

@@ -11,10 +11,12 @@ use bytes::Bytes;
 use docent_journal::{GroupLog, Journal};
 use docent_runtime::disk::DiskSpaceLevel;
 use futures::future::BoxFuture;
-use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason, InitializeError, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResult;
 use openraft::raft::linearizable_read::LinearizerOption;
+use openraft::type_config::TypeConfigExt;
+use openraft::{ChangeMembers, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
@@ -28,8 +30,10 @@ use crate::read_barrier::{self, PassedBarrier, ReadGuard};
 use crate::read_leases::{LeaseHolder, ReadLeases, lease_holder};
 use crate::sleep::ReplicaSleep;
 use crate::stalls::StallDetector;
+use crate::status::last_acknowledged_at;
 use crate::type_config::{
-    LogId, OpaquePayload, ProposalPermits, ProposalResponder, Raft, ReplicaAddress, TypeConfig, Vote, leader_hint,
+    LogId, OpaquePayload, OpenraftMetrics, ProposalPermits, ProposalResponder, Raft, ReplicaAddress, TypeConfig, Vote,
+    leader_hint,
 };
 use crate::{GroupError, GroupStatus, LogEntryId, ProposeError, RaftMember, RaftOptions, ReadError, log_store, record};
 
@@ -440,7 +444,7 @@ impl RaftGroup {
     }
 
     /// Returns false if the replica's last response to this leader reported a full disk.
-    pub fn has_free_space(&self, replica: u64) -> bool {
+    fn has_free_space(&self, replica: u64) -> bool {
         !self.inner.disk_full_replicas.contains(replica)
     }
 
@@ -570,16 +574,37 @@ impl RaftGroup {
         })
     }
 
+    /// Returns the id of the best target for [`RaftGroup::transfer_leadership`], or `None` if this replica is not the
+    /// leader or every other voter has a full or slow disk. It prefers voters that were in contact within the shortest
+    /// election timeout, and among those the one with the longest log.
+    pub fn choose_successor(&self) -> Option<u64> {
+        let stalls = &self.inner.stalls;
+        let max_report_age = Duration::from_millis(self.options().election_timeout_min_ms);
+        best_successor(
+            &self.status(),
+            |replica| self.has_free_space(replica) && !stalls.has_slow_disk(replica),
+            |replica| stalls.has_reported_fast_disk(replica, max_report_age),
+        )
+    }
+
     /// Transfers the leadership to the voter `target` and waits until it is the leader. The transfer starts once
-    /// `target` has nearly caught up. From then until it completes, the group rejects proposals.
+    /// `target` has acknowledged a new heartbeat and has nearly caught up. From then until it completes, the group
+    /// rejects proposals.
     ///
     /// # Errors
     /// Returns [`GroupError::NotLeader`] if this replica is not the leader, [`GroupError::Membership`] if `target` is
-    /// not a voter or has a full or slow disk, or [`GroupError::Fatal`]. After [`GroupError::TimedOut`], any voter may
-    /// be the next leader.
+    /// not a voter or has a full or slow disk, or [`GroupError::Fatal`]. After [`GroupError::TimedOut`], this replica
+    /// still leads if the transfer had not started. Otherwise any voter may be the next leader.
     pub fn transfer_leadership(&self, target: u64, timeout: Duration) -> BoxFuture<'_, Result<(), GroupError>> {
         Box::pin(async move {
             let deadline = Instant::now() + timeout;
+            // A transfer cannot be taken back, so one to a dead replica leaves the group without a leader until the
+            // next election. An up-to-date log does not show that the target is alive, because an idle group appends
+            // nothing. A leader that has already begun a transfer sends no heartbeats, and only repeats its request.
+            if target != self.replica_id() && !self.is_transferring(self.term()) {
+                self.wait_for_new_acknowledgement(target, deadline).await?;
+            }
+
             let mut status_watch = self.watch_status();
             let status = self
                 .wait_for_status(&mut status_watch, deadline, "bring the new leader up to date", |status| {
@@ -625,6 +650,29 @@ impl RaftGroup {
             .await?;
             Ok(())
         })
+    }
+
+    /// Sends heartbeats, and waits until `replica` has acknowledged a message that was sent after this call began, or
+    /// until this replica is not the leader. Fails at the deadline or if the group stops.
+    async fn wait_for_new_acknowledgement(&self, replica: u64, deadline: Instant) -> Result<(), GroupError> {
+        let _pending_call = self.sleep().begin_call();
+        let started_at = TypeConfig::now();
+        let timed_out = || GroupError::TimedOut { group: self.id(), operation: "reach the new leader" };
+
+        // Unlike `trigger().heartbeat()`, a read-index request also reaches replicas that have responded recently. Its
+        // result is about a quorum, so only the metrics tell whether `replica` has responded.
+        let read_index_request = self.raft().get_read_linearizer(LinearizerOption::new(Some(Duration::ZERO), true));
+        timeout_at(deadline, read_index_request).await.map_err(|_| timed_out())?.ok();
+
+        let is_over = |metrics: &OpenraftMetrics| {
+            metrics.state != ServerState::Leader || last_acknowledged_at(metrics, replica) >= Some(started_at)
+        };
+        let mut metrics_watch = self.raft().metrics();
+        while !is_over(&metrics_watch.borrow_watched()) {
+            let changed = timeout_at(deadline, metrics_watch.changed()).await.map_err(|_| timed_out())?;
+            changed.map_err(|_| self.fatal_error(&"its tasks have exited"))?;
+        }
+        Ok(())
     }
 
     /// Waits for a status that satisfies `condition` and returns it. Fails at the deadline or if the group stops.
@@ -698,4 +746,45 @@ fn is_nearly_caught_up(status: &GroupStatus, replica: u64) -> bool {
     let Some(last_index) = status.last_index else { return false };
     let Some(matched_index) = status.matched_indexes.get(&replica).copied().flatten() else { return false };
     last_index.saturating_sub(matched_index) <= MAX_TRANSFER_LAG_ENTRIES
+}
+
+/// Implements [`RaftGroup::choose_successor`]. Both functions take a replica id.
+fn best_successor(
+    status: &GroupStatus,
+    has_usable_disk: impl Fn(u64) -> bool,
+    is_in_contact: impl Fn(u64) -> bool,
+) -> Option<u64> {
+    if !status.is_leader() {
+        return None;
+    }
+    let candidates = status.voters.iter().copied().filter(|&voter| voter != status.replica && has_usable_disk(voter));
+    candidates.max_by_key(|&voter| (is_in_contact(voter), status.matched_indexes.get(&voter).copied().flatten()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::RaftRole;
+
+    /// Returns the status of replica 1, where 2 and 3 are the other voters and 4 is a learner.
+    fn status(role: RaftRole) -> GroupStatus {
+        let matched_indexes = BTreeMap::from([(2, Some(9)), (3, Some(8)), (4, Some(10))]);
+        GroupStatus { replica: 1, role, voters: Arc::new([1, 2, 3]), matched_indexes, ..GroupStatus::default() }
+    }
+
+    #[test]
+    fn the_successor_is_the_voter_with_a_usable_disk_and_the_longest_log() {
+        let leader = status(RaftRole::Leader);
+        assert_eq!(best_successor(&leader, |_| true, |_| true), Some(2));
+        assert_eq!(best_successor(&leader, |replica| replica != 2, |_| true), Some(3));
+        assert_eq!(best_successor(&leader, |_| false, |_| true), None);
+        assert_eq!(best_successor(&status(RaftRole::Follower), |_| true, |_| true), None);
+    }
+
+    #[test]
+    fn a_voter_without_recent_contact_is_the_successor_only_if_no_other_is_in_contact() {
+        let leader = status(RaftRole::Leader);
+        assert_eq!(best_successor(&leader, |_| true, |replica| replica != 2), Some(3));
+        assert_eq!(best_successor(&leader, |_| true, |_| false), Some(2));
+    }
 }

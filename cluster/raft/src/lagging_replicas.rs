@@ -9,6 +9,7 @@ use openraft::Instant as _;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::status::last_acknowledged_at;
 use crate::type_config::OpenraftMetrics;
 
 /// How long the log after a delivered snapshot is retained. It covers the time until the replica's first
@@ -72,8 +73,7 @@ pub(crate) fn min_replicated_index(
 }
 
 fn has_responded_within(metrics: &OpenraftMetrics, replica: u64, window: Duration) -> bool {
-    let last_response = metrics.heartbeat.as_ref().and_then(|times| *times.get(&replica)?);
-    last_response.is_some_and(|time| time.elapsed() < window)
+    last_acknowledged_at(metrics, replica).is_some_and(|time| time.elapsed() < window)
 }
 
 #[cfg(test)]

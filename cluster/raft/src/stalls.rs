@@ -87,7 +87,9 @@ impl StallDetector {
         self.state.lock().disk_reports.get(&replica).is_some_and(|report| report.is_slow)
     }
 
-    fn has_reported_fast_disk(&self, replica: u64, max_age: Duration) -> bool {
+    /// Returns true if another replica said less than `max_age` ago that its disk is not slow. A running follower
+    /// reports in every heartbeat interval, even while its group sleeps.
+    pub(crate) fn has_reported_fast_disk(&self, replica: u64, max_age: Duration) -> bool {
         let state = self.state.lock();
         state.disk_reports.get(&replica).is_some_and(|report| !report.is_slow && report.received_at.elapsed() < max_age)
     }

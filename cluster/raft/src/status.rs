@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
+use openraft::type_config::alias::InstantOf;
 use openraft::{Instant as _, ServerState};
 
 use crate::RaftMember;
-use crate::type_config::{OpenraftFatal, OpenraftMetrics, Raft};
+use crate::type_config::{OpenraftFatal, OpenraftMetrics, Raft, TypeConfig};
 
 /// A replica's current role in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -235,6 +236,12 @@ pub(crate) fn millis_since_quorum_ack(metrics: &OpenraftMetrics) -> Option<u64> 
     }
     let acked = metrics.last_quorum_acked?;
     Some(u64::try_from(acked.elapsed().as_millis()).unwrap_or(u64::MAX))
+}
+
+/// On a leader, returns the time at which it sent the newest message that `replica` has acknowledged.
+pub(crate) fn last_acknowledged_at(metrics: &OpenraftMetrics, replica: u64) -> Option<InstantOf<TypeConfig>> {
+    let sent_at = (*metrics.heartbeat.as_ref()?.get(&replica)?)?;
+    Some(sent_at.into_inner())
 }
 
 pub(crate) fn is_sole_voter(metrics: &OpenraftMetrics) -> bool {

@@ -6,7 +6,6 @@ use crate::membership::identity::NodeIdentity;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
-use docent_raft::GroupStatus;
 use docent_runtime::disk::{DiskReserve, DiskSpace, DiskSpaceLevel};
 use docent_runtime::{BlockingExecutor, Clock, Platform, RecentAlerts, StorageEngineKind};
 use docent_store::StateStore;
@@ -133,29 +132,11 @@ impl DiskMonitor {
 /// Transfers the leadership of a shard, if this replica has it, to a replica with free disk space.
 async fn transfer_leadership(replica: Arc<LocalReplica>) {
     let shard = replica.shard_id;
-    let status = replica.group.status();
-    let Some(successor) = choose_successor(&status, |replica_id| replica.group.has_free_space(replica_id)) else {
-        return;
-    };
+    let Some(successor) = replica.group.choose_successor() else { return };
     match replica.group.transfer_leadership(successor, LEADERSHIP_TRANSFER_TIMEOUT).await {
         Ok(()) => tracing::info!(%shard, successor, "transferred leadership because the disk is full"),
         Err(error) => tracing::debug!(%shard, %error, "could not transfer leadership; retrying"),
     }
-}
-
-/// Returns the id of the other voter with the longest log among those with free space, or `None` if this replica is not
-/// the leader.
-pub fn choose_successor(status: &GroupStatus, has_free_space: impl Fn(u64) -> bool) -> Option<u64> {
-    if !status.is_leader() {
-        return None;
-    }
-    status
-        .members
-        .iter()
-        .filter(|member| member.is_voter)
-        .map(|member| member.member.replica)
-        .filter(|&replica| replica != status.replica && has_free_space(replica))
-        .max_by_key(|replica| status.matched_indexes.get(replica).copied().flatten())
 }
 
 /// Returns the operator's instructions for a data directory that has lost state that cannot be rebuilt.

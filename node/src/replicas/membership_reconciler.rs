@@ -24,8 +24,10 @@ use tokio::time::Instant;
 
 /// A replica counts as caught up when it is at most this many entries behind. It receives the rest as a voter.
 const MAX_CAUGHT_UP_LAG: u64 = 64;
-/// Timeout for one step.
+/// Timeout for one change of the membership.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for one leadership transfer. It is short, because no repair can start while this waits for a dead successor.
+const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after a step that failed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a replica stays the leader before it transfers leadership merely to balance load. This stops leadership
@@ -56,8 +58,8 @@ pub enum ReconcileStep {
 /// - `is_new_replica_ready`: whether the target of the active move has staged the live model.
 /// - `preferred_leader`: the node that should lead the shard.
 /// - `is_leaving`: whether this node is being drained or removed.
-/// - `is_alive`: whether a node is alive. Leadership goes only to such nodes, because a group that is handed to an
-///   unresponsive one accepts no writes until the next election.
+/// - `is_alive`: whether a node is alive. Leadership goes only to such nodes, because a transfer to any other would
+///   time out.
 pub fn next_step(
     status: &GroupStatus,
     shard: &ShardPlacement,
@@ -337,7 +339,7 @@ impl MembershipReconciler {
                 group.remove_learner(*replica, STEP_TIMEOUT).await
             }
             ReconcileStep::TransferLeadership(successor) | ReconcileStep::BalanceLeadership(successor) => {
-                group.transfer_leadership(*successor, STEP_TIMEOUT).await
+                group.transfer_leadership(*successor, LEADERSHIP_TRANSFER_TIMEOUT).await
             }
         };
         self.log_step_result(&step, result, started_at.elapsed())

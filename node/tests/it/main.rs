@@ -11,7 +11,6 @@ mod cpu_monitor;
 mod data_dir_search;
 mod digest;
 mod disk_forecast;
-mod disk_monitor;
 mod huge_pages;
 mod item_copies;
 mod job_runner;

@@ -72,6 +72,25 @@ async fn only_the_leader_can_transfer_leadership_and_only_to_a_voter() {
     nodes[leader_index].propose("the replica to still be the leader").await.unwrap();
 }
 
+/// Regression test. The group had no leader until an election timeout, because the target's log looked up to date.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_goes_on_serving_if_the_target_of_a_transfer_has_just_died() {
+    let cluster = RaftTestCluster::new(slow_options());
+    let mut nodes = cluster.start_with_leader(3).await;
+    let leader_node = nodes.remove(leader(&nodes).await);
+    let before = leader_node.propose("before").await.unwrap();
+    let target = nodes.remove(0);
+    let target_id = target.id;
+    leader_node.wait("the target to catch up", |status| status.matched_indexes[&target_id] >= Some(before.index)).await;
+    target.stop(&cluster.net).await;
+
+    let error = leader_node.group.transfer_leadership(target_id, Duration::from_millis(500)).await.unwrap_err();
+    assert!(matches!(error, GroupError::TimedOut { .. }), "{error}");
+    let after = leader_node.propose("after").await.unwrap();
+    assert_eq!(after.term, before.term);
+    assert!(leader_node.group.read_barrier(TEST_TIMEOUT).await.unwrap().is_still_leader().await);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn when_the_leader_is_gone_another_takes_over_with_every_acknowledged_write() {
     let cluster = RaftTestCluster::new(options());

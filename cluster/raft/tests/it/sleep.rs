@@ -136,6 +136,18 @@ async fn a_sleeping_leader_with_one_follower_of_four_grows_stale_and_lets_it_vot
 }
 
 #[tokio::test]
+async fn a_sleeping_leader_does_not_yield_to_a_dead_replica() {
+    let cluster = RaftTestCluster::new(without_election_timeouts());
+    let mut nodes = start_asleep(&cluster, 3).await;
+    let dead_id = nodes[2].id;
+    nodes.remove(2).stop(&cluster.net).await;
+
+    nodes[0].group.transfer_leadership(dead_id, Duration::from_millis(500)).await.unwrap_err();
+    nodes[0].propose("after").await.unwrap();
+    nodes[0].group.transfer_leadership(nodes[1].id, TEST_TIMEOUT).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_sleeping_leader_is_replaced_without_a_timeout_after_a_transfer_or_an_exit() {
     let cluster = RaftTestCluster::new(without_election_timeouts());
     let mut nodes = start_asleep(&cluster, 3).await;

@@ -17,7 +17,7 @@ mod layout_tests;
 mod namespace;
 mod numbered;
 
-pub use added_field::{AddedField, FieldSince34, FieldSince35};
+pub use added_field::{AddedField, FieldSince34, FieldSince35, FieldSince36};
 pub(crate) use namespace::each_after_namespace;
 pub use namespace::{NAMESPACE, after_namespace};
 
@@ -28,7 +28,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The newest format that this binary reads and writes.
-pub const FORMAT_VERSION: u8 = 35;
+pub const FORMAT_VERSION: u8 = 36;
 
 /// The oldest format of a cluster, of its members and of a backup. Older ones are refused (decision 0161).
 pub const MIN_CLUSTER_FORMAT: u8 = 34;

@@ -4,6 +4,10 @@
 //! *finalizes* the upgrade once all members run the new one, which raises the cluster's format for good. See
 //! `docs/decisions/0088-rolling-upgrades.md`.
 
+mod feature;
+
+pub use feature::Feature;
+
 use crate::codec::{FORMAT_VERSION, MIN_CLUSTER_FORMAT, check_min_cluster_format, format_of, unsupported_format_error};
 use crate::error::{Error, ErrorKind, Result};
 use crate::id::NodeId;

@@ -12,6 +12,9 @@ pub type FieldSince34<const NUMBER: u8> = AddedField<NUMBERED_FIELDS_FORMAT, NUM
 /// A field that format 35 has added.
 pub type FieldSince35<const NUMBER: u8> = AddedField<35, NUMBER>;
 
+/// A field that format 36 has added.
+pub type FieldSince36<const NUMBER: u8> = AddedField<36, NUMBER>;
+
 /// The serde adapter for a field that `FORMAT` has added.
 ///
 /// The type's original fields have the numbers from 1, so `NUMBER` must be greater than their count. The field may be

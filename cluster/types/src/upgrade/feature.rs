@@ -1,0 +1,38 @@
+//! The behaviours that wait for an upgrade to be finalized, because older binaries cannot read what they write.
+
+use crate::metadata::ClusterMetadata;
+
+/// A behaviour that needs a field or a variant which not every readable format has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// A user's record keeps the periods in which they had opted out of collection.
+    OptOutPeriods,
+    /// A deleted variant keeps the name of its product.
+    DeletedVariantProducts,
+    /// A command names the state that it acts on, and the coordinators reject it if that has changed.
+    ActionPreconditions,
+    /// A rollback keeps the versions of schedules from going live.
+    LastingRollbacks,
+    /// A member reports the machine on which it runs.
+    MachineNames,
+}
+
+impl Feature {
+    /// Returns the first format in which members may use the feature.
+    pub const fn format(self) -> u8 {
+        match self {
+            Feature::OptOutPeriods
+            | Feature::DeletedVariantProducts
+            | Feature::ActionPreconditions
+            | Feature::LastingRollbacks
+            | Feature::MachineNames => 36,
+        }
+    }
+}
+
+impl ClusterMetadata {
+    /// Returns true if the cluster has been finalized at a format that has `feature`.
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.format() >= feature.format()
+    }
+}

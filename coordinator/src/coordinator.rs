@@ -154,7 +154,7 @@ impl Coordinator {
                 state_file::write(platform.disk.as_ref(), &recovery_file, &state)?;
                 storage.reset_replica(&multi_raft, &platform, settings.id).await?;
                 storage.seed(&peers, &state).await?;
-                platform.disk.remove(&recovery_file).map_err(|error| internal_error("finish the recovery", error))?;
+                state_file::remove(platform.disk.as_ref(), &recovery_file)?;
                 Ok::<_, Error>(report)
             };
             let result = recovery.await;

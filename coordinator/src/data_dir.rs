@@ -45,6 +45,8 @@ impl CoordinatorDataDir {
             }
             _ => io_error(error),
         })?;
+        // A process that was killed may have replaced a file without making that durable.
+        disk.sync_dir(path).map_err(io_error)?;
         let dir = CoordinatorDataDir { path: path.to_owned(), _lock: lock };
         if !CoordinatorDataDir::check_owner(disk, path, cluster, coordinator)? {
             state_file::write(disk, &path.join(OWNER_FILE), &DataDirOwner { cluster, coordinator })?;

@@ -21,6 +21,13 @@ pub(crate) fn write<T: Serialize>(disk: &dyn Disk, path: &Path, value: &T) -> Re
         .map_err(|error| Error::new(ErrorKind::Internal, format!("cannot write {}: {error}", path.display())))
 }
 
+/// Removes the file; durable when this returns.
+pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> Result<()> {
+    disk.remove(path)
+        .and_then(|()| disk.sync_dir(path.parent().unwrap_or(Path::new(""))))
+        .map_err(|error| Error::new(ErrorKind::Internal, format!("cannot remove {}: {error}", path.display())))
+}
+
 /// Reads the file's value, or returns `None` if the file does not exist. `subject` names the value in decoding errors.
 pub(crate) fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path, subject: &str) -> Result<Option<T>> {
     let Some(encoded) = read_encoded(disk, path)? else { return Ok(None) };

@@ -3,11 +3,12 @@
 //! The file is `docent/profiles.toml` in `$XDG_CONFIG_HOME`, or else in `~/.config`. Only its owner may read it.
 
 use crate::error::{CliError, Result};
+use docent_runtime::disk::durable;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 const MAX_FILE_BYTES: usize = 8 << 20;
@@ -116,13 +117,13 @@ fn check_size(path: &Path, text: &str) -> Result<()> {
 /// Creates the file's directory and locks it until the result is dropped.
 fn lock(path: &Path) -> io::Result<File> {
     let dir = path.parent().unwrap_or(path);
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    durable::create_dir_all(dir, 0o700)?;
     let handle = File::open(dir)?;
     handle.lock()?;
     Ok(handle)
 }
 
-/// Replaces a file by one with mode 0600, so that a reader sees either the old or the new contents.
+/// Replaces a file durably by one with mode 0600, so that a reader sees either the old or the new contents.
 pub fn replace(path: &Path, text: &str) -> io::Result<()> {
     let partial = path.with_extension("partial");
     if let Err(error) = std::fs::remove_file(&partial)
@@ -133,5 +134,6 @@ pub fn replace(path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    std::fs::rename(&partial, path)
+    std::fs::rename(&partial, path)?;
+    durable::sync_name(path)
 }

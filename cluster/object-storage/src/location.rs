@@ -1,9 +1,12 @@
 //! The name of a file or folder, on the local disk or in a bucket, and the operations that need no reader or writer.
 //!
+//! Every change to the local disk is durable when its operation returns.
+//!
 //! A bucket has no real folders. There, a folder is a prefix that ends with `/`, and exists while it has an object.
 
 use crate::bucket::{Bucket, ObjectLocation};
 use crate::writer;
+use docent_runtime::disk::durable;
 use docent_runtime::entropy;
 use std::fmt;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -226,7 +229,8 @@ impl Location {
             Location::Local(path) => {
                 let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
                 file.write_all(content)?;
-                file.sync_all()
+                file.sync_all()?;
+                durable::sync_name(path)
             }
             Location::Bucket(object) => {
                 // The library does not repeat a conditional write whose response was lost.
@@ -247,7 +251,7 @@ impl Location {
     /// Creates the folder and its parents with the given permissions, unless they exist. A bucket needs no folders.
     pub fn create_folders(&self, mode: u32) -> io::Result<()> {
         match self {
-            Location::Local(path) => DirBuilder::new().recursive(true).mode(mode).create(path),
+            Location::Local(path) => durable::create_dir_all(path, mode),
             Location::Bucket(_) => Ok(()),
         }
     }
@@ -258,7 +262,7 @@ impl Location {
     /// `AlreadyExists` if there is such a folder. Of several concurrent callers, only one succeeds.
     pub fn create_new_folder(&self) -> io::Result<()> {
         match self {
-            Location::Local(path) => DirBuilder::new().mode(0o700).create(path),
+            Location::Local(path) => DirBuilder::new().mode(0o700).create(path).and_then(|()| durable::sync_name(path)),
             Location::Bucket(object) if object.has_children()? => {
                 Err(io::Error::new(ErrorKind::AlreadyExists, "it already has objects"))
             }
@@ -269,7 +273,7 @@ impl Location {
     /// Removes the file, if it exists.
     pub fn remove_file(&self) -> io::Result<()> {
         let removed = match self {
-            Location::Local(path) => std::fs::remove_file(path),
+            Location::Local(path) => std::fs::remove_file(path).and_then(|()| durable::sync_name(path)),
             Location::Bucket(object) => object.delete(),
         };
         match removed {
@@ -281,7 +285,7 @@ impl Location {
     /// Removes a folder from which everything has been removed. In a bucket, such a folder is already gone.
     pub fn remove_empty_folder(&self) -> io::Result<()> {
         match self {
-            Location::Local(path) => std::fs::remove_dir(path),
+            Location::Local(path) => std::fs::remove_dir(path).and_then(|()| durable::sync_name(path)),
             Location::Bucket(_) => Ok(()),
         }
     }

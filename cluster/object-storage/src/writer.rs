@@ -6,6 +6,7 @@
 use crate::bucket::{BackgroundRequest, ObjectLocation, block_on, run_request};
 use crate::errors::translate_error;
 use crate::location::Location;
+use docent_runtime::disk::durable;
 use object_store::multipart::{MultipartStore, PartId};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -103,7 +104,8 @@ impl LocalWriter {
         self.file.sync_all()?;
         // If the rename fails, the complete data stays under its temporary name.
         self.is_complete = true;
-        std::fs::rename(&self.partial_path, &self.final_path)
+        std::fs::rename(&self.partial_path, &self.final_path)?;
+        durable::sync_name(&self.final_path)
     }
 }
 

@@ -8,6 +8,7 @@
 pub mod atomic_file;
 #[cfg(test)]
 mod conformance;
+pub mod durable;
 mod in_memory;
 mod real;
 mod reserve;

@@ -1,10 +1,11 @@
 //! Files that hold one random secret: 32 bytes, written as 64 hexadecimal digits.
 
+use docent_runtime::disk::durable;
 use docent_runtime::entropy;
 use docent_types::{Error, Result};
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use zeroize::Zeroizing;
 
@@ -43,7 +44,7 @@ impl SecretFileKind {
 
     /// Writes `text` durably to a new file with mode 0600.
     pub(crate) fn create_with_text(&self, path: &Path, text: &str) -> Result<()> {
-        write_new_file(path, text).map_err(|error| self.io_error("create", path, &error))
+        durable::create_private_file(path, text.as_bytes()).map_err(|error| self.io_error("create", path, &error))
     }
 
     /// Reads a secret.
@@ -93,16 +94,6 @@ pub(crate) fn encode(secret: &SecretBytes) -> Zeroizing<String> {
 /// Decodes exactly 64 hexadecimal digits.
 pub(crate) fn decode(digits: &[u8]) -> Option<SecretBytes> {
     blake3::Hash::from_hex(digits).ok().map(|bytes| Zeroizing::new(bytes.into()))
-}
-
-fn write_new_file(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-
-    // Without this, a power loss could keep data that depends on the secret and lose the secret's directory entry.
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(directory)?.sync_all()
 }
 
 #[cfg(test)]

@@ -95,11 +95,17 @@ impl PartStore {
         for name in store.list()?.iter().filter(|name| is_temporary_file(name)) {
             store.remove_file(name)?;
         }
+        // A process that was killed may have left parts whose names are not durable yet.
+        store.sync_dir()?;
         Ok(store)
     }
 
     fn list(&self) -> Result<Vec<String>> {
         self.disk.list(&self.dir).map_err(|error| io_error("list", &self.dir, &error))
+    }
+
+    fn sync_dir(&self) -> Result<()> {
+        self.disk.sync_dir(&self.dir).map_err(|error| io_error("write", &self.dir, &error))
     }
 
     fn remove_file(&self, name: &str) -> Result<()> {
@@ -146,7 +152,7 @@ impl PartStore {
                     .map_err(|error| io_error("write", &path, &error))?;
             }
         }
-        self.disk.sync_dir(&self.dir).map_err(|error| io_error("write", &self.dir, &error))
+        self.sync_dir()
     }
 
     /// Writes one piece of a part from a backup, and returns the number of the part's bytes that are stored. The part
@@ -216,6 +222,7 @@ impl PartStore {
     /// startup count as having arrived then.
     pub fn retain(&self, mut should_keep: impl FnMut(&[u8; 32], PartArrival) -> bool) -> Result<()> {
         let at_startup = PartArrival { time: self.opened_at, may_be_from_backup: true };
+        let mut has_removed = false;
         for file_name in self.list()? {
             let name = file_name.trim_end_matches(".upload");
             let Ok(hash) = blake3::Hash::from_hex(name) else { continue };
@@ -223,7 +230,12 @@ impl PartStore {
             if !should_keep(hash.as_bytes(), arrivals.get(name).copied().unwrap_or(at_startup)) {
                 arrivals.remove(name);
                 self.remove_file(&file_name)?;
+                has_removed = true;
             }
+        }
+        // A purge reports that a deleted collection's parts are gone, so a power loss must not bring them back.
+        if has_removed {
+            self.sync_dir()?;
         }
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! to deletion: a store that is merely suspect is verified first.
 
 use crate::error::{Result, StoreError};
+use docent_runtime::disk::durable;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -31,7 +32,7 @@ fn marker_path(dir: &Path, kind: CorruptionKind) -> PathBuf {
 pub(crate) fn write_marker(dir: &Path, kind: CorruptionKind, reason: &str) {
     let path = marker_path(dir, kind);
     let written = fs::write(&path, reason).and_then(|()| fs::File::open(&path)?.sync_all());
-    if let Err(error) = written {
+    if let Err(error) = written.and_then(|()| durable::sync_name(&path)) {
         tracing::warn!(dir = %dir.display(), %error, "cannot write the corruption marker of the state store; its next use may fail again");
     }
 }
@@ -47,9 +48,10 @@ pub(crate) fn read_marker(dir: &Path, kind: CorruptionKind) -> Result<Option<Str
     Ok(Some(String::from_utf8_lossy(reason).into_owned()))
 }
 
-/// Removes the marker of this kind, if it exists.
+/// Removes the marker of this kind durably, if it exists. If it came back, a start would delete the rebuilt store.
 pub(crate) fn remove_marker(dir: &Path, kind: CorruptionKind) -> Result<()> {
-    match fs::remove_file(marker_path(dir, kind)) {
+    let path = marker_path(dir, kind);
+    match fs::remove_file(&path).and_then(|()| durable::sync_name(&path)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(io_error(dir, "remove the corruption marker of", &error))
         }
@@ -156,5 +158,16 @@ mod tests {
         let has_failed = store.failure().is_some();
         drop(store);
         assert_eq!((has_failed, mark(&state).as_deref()), (false, Some(&b"mark"[..])));
+    }
+
+    #[test]
+    fn a_store_whose_creation_was_interrupted_is_created_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().join("state");
+        fs::create_dir_all(state.join("keyspaces")).unwrap();
+        for name in ["lock", "0.jnl"] {
+            fs::write(state.join(name), b"").unwrap();
+        }
+        StateStore::open(&state, &StoreOptions::default()).unwrap();
     }
 }

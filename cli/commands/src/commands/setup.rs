@@ -9,6 +9,7 @@ use crate::output;
 use crate::profiles::{self, ClusterProfile, ProfileFile};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+use docent_runtime::disk::durable;
 use docent_runtime::{Clock, SystemClock};
 use docent_security::data_key::DataKey;
 use docent_security::{ClusterSecret, JoinTokenOptions};
@@ -194,7 +195,8 @@ fn write_files(args: &CreateArgs) -> Result<()> {
     create_private_dir(&dir)?;
     write_file(&dir.join("prometheus.yml"), &files::prometheus_configuration(&args.machines), PRIVATE_FILE_MODE)?;
     write_file(&dir.join("alerts.yml"), files::ALERT_RULES, PRIVATE_FILE_MODE)?;
-    write_file(&dir.join("docent-ca.pem"), &ca, PRIVATE_FILE_MODE)
+    write_file(&dir.join("docent-ca.pem"), &ca, PRIVATE_FILE_MODE)?;
+    durable::sync_all_names(&args.dir).map_err(|error| CliError::io("write", &args.dir, &error))
 }
 
 fn create_private_dir(path: &Path) -> Result<()> {

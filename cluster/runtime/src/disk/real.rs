@@ -1,13 +1,13 @@
 //! The [`Disk`] implementation that uses the operating system's file system.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
+use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Disk, DiskFile, DiskLock, DiskSpace};
+use super::{Disk, DiskFile, DiskLock, DiskSpace, durable};
 
 /// The operating system's file system.
 #[derive(Debug, Default, Clone, Copy)]
@@ -15,22 +15,14 @@ pub struct RealDisk;
 
 impl Disk for RealDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let missing_dirs: Vec<&Path> =
-            dir.ancestors().take_while(|ancestor| !ancestor.as_os_str().is_empty() && !ancestor.exists()).collect();
-        fs::create_dir_all(dir)?;
-
-        // A new directory is durable only once its parent has been synced.
-        missing_dirs.iter().filter_map(|created| created.parent()).try_for_each(sync_directory)
+        durable::create_dir_all(dir, 0o777)
     }
 
     fn create_private_dir(&self, dir: &Path) -> io::Result<()> {
         if let Some(parent) = dir.parent() {
             self.create_dir_all(parent)?;
         }
-        if !dir.is_dir() {
-            DirBuilder::new().mode(0o700).create(dir)?;
-            dir.parent().map_or(Ok(()), sync_directory)?;
-        }
+        durable::create_dir_all(dir, 0o700)?;
         if fs::metadata(dir)?.permissions().mode() & 0o077 != 0 {
             fs::set_permissions(dir, Permissions::from_mode(0o700)).map_err(|error| {
                 let message = format!(

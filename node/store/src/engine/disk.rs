@@ -4,11 +4,13 @@ use super::pinned_table::PinnedTable;
 use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, StoreUsage, TableKind};
 use crate::options::StoreOptions;
 use bytes::Bytes;
+use docent_runtime::disk::durable;
 use fjall::compaction::Leveled;
 use fjall::config::{BlockSizePolicy, CompressionPolicy, PartitioningPolicy};
 use fjall::{AbstractTree, KeyspaceCreateOptions, PersistMode, Readable};
 use lsm_tree::Memtable;
 use parking_lot::Mutex;
+use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::{Arc, Weak};
@@ -60,6 +62,17 @@ fn shard_table_options() -> KeyspaceCreateOptions {
         .index_block_partitioning_policy(below_level_0)
 }
 
+/// fjall cannot create a database where an earlier attempt was interrupted. Such a store is reported as corrupt, so
+/// that it is deleted and created again.
+fn classify_open_error(error: fjall::Error) -> fjall::Error {
+    match error {
+        fjall::Error::Io(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            io::Error::new(io::ErrorKind::InvalidData, "its creation was interrupted").into()
+        }
+        error => error,
+    }
+}
+
 /// An open fjall database.
 pub(crate) struct FjallEngine {
     database: fjall::Database,
@@ -79,12 +92,15 @@ impl FjallEngine {
             .journal_compression(fjall::CompressionType::None)
             .worker_threads(options.worker_threads)
             .max_cached_files(Some(options.files_max))
-            .open()?;
+            .open()
+            .map_err(classify_open_error)?;
         let meta = database.keyspace("meta", || KeyspaceCreateOptions::default().max_memtable_size(1 << 20))?;
         let users = database.keyspace("users", || {
             shard_table_options().data_block_size_policy(BlockSizePolicy::all(USER_BLOCK_BYTES))
         })?;
         let items = database.keyspace("items", shard_table_options)?;
+        // fjall syncs neither the name of its directory nor those of its keyspaces.
+        durable::sync_all_names(dir)?;
         Ok(FjallEngine {
             database,
             tables: FjallTables { meta, users, items },

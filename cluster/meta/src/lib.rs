@@ -1,25 +1,24 @@
 //! A process's local store for small but essential records: its identity, the replicas that it hosts, and its latest
 //! copy of the cluster metadata.
 //!
-//! It uses sled 0.34 under four rules (see `docs/decisions/0002-sled-and-fjall.md`): one database, fewer than 100,000
-//! keys, values under 64 KiB, and an `fsync` after every `flush`, because sled's flush (`sync_file_range`) does not
-//! survive power loss. Larger values are split into chunks. Every write is one atomic batch and is durable when it
-//! returns.
+//! It uses one sled database, and splits values into chunks that are small enough for sled to store them safely. Every
+//! write is one atomic batch and is durable when it returns.
 //!
 //! Simulations use [`LocalMetaStore::open_in_memory`], which starts no threads.
 
+mod sled_table;
 mod table;
 
 use docent_runtime::disk::Disk;
 use docent_types::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use sled_table::{CHUNK_BYTES, SledTable};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use table::{InMemoryTable, MetaTable, SledTable, TableWrite};
+use table::{InMemoryTable, MetaTable, TableRecord, TableWrite};
 
-/// Values are stored in chunks of this size.
-const CHUNK_BYTES: usize = 32 << 10;
 /// The maximum size of an encoded value, over all its chunks.
 const MAX_VALUE_BYTES: usize = 64 << 20;
 
@@ -61,7 +60,8 @@ impl LocalMetaStore {
     /// # Errors
     /// Returns [`MetaStoreError::Open`] if another process has it open or it cannot be read.
     pub fn open(path: &Path) -> Result<LocalMetaStore, MetaStoreError> {
-        let table = SledTable::open(path).map_err(|message| MetaStoreError::Open { path: path.to_owned(), message })?;
+        let table = SledTable::open(path, rechunk)
+            .map_err(|message| MetaStoreError::Open { path: path.to_owned(), message })?;
         Ok(LocalMetaStore { table: Arc::new(table), path: path.to_owned() })
     }
 
@@ -108,11 +108,7 @@ impl LocalMetaStore {
             }
             // Delete the old chunks first, because the new value may have fewer.
             batch.extend(self.removal_batch(key)?);
-            for (chunk_number, chunk) in (0u32..).zip(bytes.chunks(CHUNK_BYTES)) {
-                let mut chunk_key = key_prefix(key);
-                chunk_key.extend_from_slice(&chunk_number.to_be_bytes());
-                batch.push((chunk_key, Some(chunk.to_vec())));
-            }
+            batch.extend(chunk_records(&key_prefix(key), bytes).map(|(chunk_key, chunk)| (chunk_key, Some(chunk))));
         }
         self.commit(batch)
     }
@@ -144,6 +140,22 @@ fn key_prefix(key: &str) -> Vec<u8> {
     let mut bytes = key.as_bytes().to_vec();
     bytes.push(0);
     bytes
+}
+
+/// Splits a value into records, whose keys are `prefix` and a number. Readers accept chunks of any size.
+fn chunk_records(prefix: &[u8], value: &[u8]) -> impl Iterator<Item = TableRecord> {
+    let chunks = (0u32..).zip(value.chunks(CHUNK_BYTES));
+    chunks.map(move |(number, chunk)| ([prefix, &number.to_be_bytes()].concat(), chunk.to_vec()))
+}
+
+/// Joins the chunks of each value, which must be in key order, and splits the values again.
+fn rechunk(records: Vec<TableRecord>) -> Vec<TableRecord> {
+    let mut values: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
+    for (mut key, chunk) in records {
+        key.truncate(key.len().saturating_sub(size_of::<u32>()));
+        values.entry(key).or_default().extend(chunk);
+    }
+    values.iter().flat_map(|(prefix, value)| chunk_records(prefix, value)).collect()
 }
 
 #[cfg(test)]

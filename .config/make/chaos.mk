@@ -1,6 +1,6 @@
 # Fault injection, planted bugs and fuzzing.
 
-.PHONY: chaos proof build-sabotage sabotage fuzz
+.PHONY: chaos proof power-cuts build-sabotage sabotage fuzz
 
 chaos: programs ## 200 simulated clusters and every scenario on real processes: at most an hour on two cores. ARGS="--help"
 	target/release/docent-chaos suite --regressions chaos-tests/sim/regressions.txt $(ARGS)
@@ -11,6 +11,9 @@ proof: programs ## An independent Python client audits a cluster that loses a no
 	$(MAKE) build-sabotage PROFILE=release
 	$(MAKE) programs
 	DOCENT_SABOTAGE="$(SABOTAGE)" "$${proof[@]}" --binary target/sabotage/docent
+
+power-cuts: ## Cut the power of a whole cluster at 50 points of a recorded run. CUTS=200, SEED=2
+	DOCENT_POWER_CUTS=$(or $(CUTS),50) DOCENT_SEED=$(or $(SEED),1) $(MAKE) --no-print-directory test-cluster TESTS=power_cuts::
 
 SABOTAGE_PROGRAMS := docent docent-sim docent-chaos docent-sabotage
 # With a test among the targets, dependencies get the same features as in `make test-long`, and are not built again.

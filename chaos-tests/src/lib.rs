@@ -19,6 +19,7 @@
 //! | [`report`] | the HTML report of a run |
 //! | [`drill`], [`logs`] | a fault backend for an operator's own cluster, and log tailing |
 //! | [`disk_faults`] | failing syncs, full file systems and corrupted files |
+//! | [`power_cut`] | recording what processes write and sync, and what a power cut at any point leaves of it |
 //! | [`mutation_test`] | a check that the tests catch every planted bug |
 #![allow(clippy::disallowed_methods, reason = "the harness drives and measures real processes in real time")]
 
@@ -39,6 +40,7 @@ pub mod logs;
 pub mod mutation_test;
 pub mod parallel;
 pub mod percentiles;
+pub mod power_cut;
 pub mod report;
 pub mod run;
 pub mod scenarios;

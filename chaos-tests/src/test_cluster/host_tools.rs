@@ -47,6 +47,9 @@ pub const SHIM: CSource =
 pub const DELAY_PROXY: CSource = CSource { name: "lag", text: include_str!("../../shim/lag.c"), flags: &[] };
 /// Shuts a file system down abruptly, as a power loss would.
 pub const POWER_CUT: CSource = CSource { name: "cut", text: include_str!("../../shim/cut.c"), flags: &[] };
+/// Records what a process writes and syncs.
+pub const RECORDER: CSource =
+    CSource { name: "record.so", text: include_str!("../../shim/record.c"), flags: &["-shared", "-fPIC", "-pthread"] };
 
 impl CSource {
     /// Compiles the source into `dir`, unless it is already there, and returns the path of the result.

@@ -82,6 +82,7 @@ mod order_owners;
 mod peer_imports;
 mod permissions;
 mod popular;
+mod power_cuts;
 mod proof;
 mod pseudonyms;
 mod public_load;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-fn fixture_dir(release: &str) -> PathBuf {
+pub(crate) fn fixture_dir(release: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(release);
     assert!(dir.is_dir(), "release {release} has no fixtures; `make record-release` writes them");
     dir
@@ -24,7 +24,7 @@ fn read_json_lines(file: &Path) -> Vec<Value> {
 }
 
 /// Unpacks the archives in `fixtures` whose names start with `prefix` into `dir`.
-fn unpack(fixtures: &Path, prefix: &str, dir: &Path) {
+pub(crate) fn unpack(fixtures: &Path, prefix: &str, dir: &Path) {
     let mut archives = files_with_suffix(fixtures, ".tar.gz").unwrap();
     archives.retain(|path| path.file_name().unwrap().to_string_lossy().starts_with(prefix));
     assert!(!archives.is_empty(), "{} has no {prefix} archive", fixtures.display());
@@ -35,7 +35,7 @@ fn unpack(fixtures: &Path, prefix: &str, dir: &Path) {
 }
 
 /// Returns the options of the cluster that wrote the fixtures.
-fn fixture_options() -> TestClusterOptions {
+pub(crate) fn fixture_options() -> TestClusterOptions {
     TestClusterOptions {
         nodes: 1,
         coordinators: 1,
@@ -96,7 +96,7 @@ fn assert_same_responses(cluster: &TestCluster, file: &Path, stage: &str) {
     }
 }
 
-fn assert_serves_as_recorded(cluster: &TestCluster, fixtures: &Path, stage: &str) {
+pub(crate) fn assert_serves_as_recorded(cluster: &TestCluster, fixtures: &Path, stage: &str) {
     assert_same_lists(cluster, &fixtures.join("lists.jsonl"), stage);
     assert_same_lists(cluster, &fixtures.join("previews.jsonl"), stage);
     assert_same_responses(cluster, &fixtures.join("records.jsonl"), stage);

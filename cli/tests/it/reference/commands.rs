@@ -2,7 +2,7 @@
 //!
 //! The page shows the names of environment variables but never their values, so that it is the same on every machine.
 
-use super::markdown;
+use super::markdown::{self, DescribedRows};
 use clap::{Arg, Args, Command, CommandFactory};
 use docent_commands::cli::Cli;
 use docent_commands::commands::training_flags::{MODEL_FLAG_GROUP, ModelArgs};
@@ -10,21 +10,24 @@ use docent_commands::commands::training_flags::{MODEL_FLAG_GROUP, ModelArgs};
 const INTRODUCTION: &str = "\
 # Commands
 
-This page lists every command of `docent` with its arguments and flags, as `--help` does. The
-[reference](../reference.md#errors) lists the exit codes. The following flags apply to all commands.
+This page lists every command of `docent` with its arguments and flags, as `--help` does. A flag that several
+commands share is described at the first. [Errors](errors.md) lists the exit codes.
+
+The following flags apply to all commands.
 ";
 
 pub(super) fn page() -> String {
     let root = Cli::command();
-    let mut page = format!("{INTRODUCTION}{}", render_arguments(&root));
+    let mut page = format!("{INTRODUCTION}{}", markdown::definition_list(&argument_rows(&root)));
+    let mut described_rows = DescribedRows::default();
     for command in root.get_subcommands() {
-        page += &render_command(command, "docent");
+        page += &render_command(command, "docent", &mut described_rows);
     }
     page
 }
 
 /// Renders a command and its subcommands. `parent_path` is what a user types before the command's name.
-fn render_command(command: &Command, parent_path: &str) -> String {
+fn render_command(command: &Command, parent_path: &str, described_rows: &mut DescribedRows) -> String {
     let path = format!("{parent_path} {}", command.get_name());
     let heading = "#".repeat(path.split(' ').count());
     let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
@@ -32,9 +35,12 @@ fn render_command(command: &Command, parent_path: &str) -> String {
     if takes_training_settings(command) {
         text += "\nThe command also takes the [training settings](training-settings.md) as flags.\n";
     }
-    text += &render_arguments(command);
+    let mut rows = argument_rows(command);
+    let repeats = described_rows.take_repeats(&path, &mut rows);
+    text += &markdown::definition_list(&rows);
+    text += &repeats;
     for subcommand in command.get_subcommands() {
-        text += &render_command(subcommand, &path);
+        text += &render_command(subcommand, &path, described_rows);
     }
     text
 }
@@ -43,8 +49,8 @@ fn takes_training_settings(command: &Command) -> bool {
     command.get_groups().any(|group| group.get_id() == MODEL_FLAG_GROUP)
 }
 
-/// Renders the table of a command's arguments and flags, without the training settings, which have their own page.
-fn render_arguments(command: &Command) -> String {
+/// Returns the rows of a command's arguments and flags, without the training settings, which have their own page.
+fn argument_rows(command: &Command) -> Vec<[String; 2]> {
     let mut training_flags = Command::new("training flags");
     if takes_training_settings(command) {
         training_flags = ModelArgs::augment_args(training_flags);
@@ -56,7 +62,7 @@ fn render_arguments(command: &Command) -> String {
             rows.push([format!("`{}`", format_syntax(argument)), describe_argument(argument)]);
         }
     }
-    markdown::table(["argument", "description"], &rows)
+    rows
 }
 
 /// Formats an argument as it is typed: `FILE`, `[FILE]`, `--wait`, `--out FILE` or `-n N`.

@@ -6,8 +6,8 @@ use docent_runtime::telemetry::descriptions::{METRICS, MetricKind};
 const INTRODUCTION: &str = "\
 # Metrics
 
-Nodes and coordinators serve these metrics at `GET /metrics`. The [reference](../reference.md#metrics) explains how to
-scrape them and lists their labels.
+Nodes and coordinators serve these metrics at `GET /metrics`. [Monitoring](../monitoring.md) explains how to
+scrape them, and [Telemetry](telemetry.md#labels) lists their labels.
 ";
 
 pub(super) fn page() -> String {

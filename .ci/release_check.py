@@ -1,7 +1,7 @@
-"""Runs the checks of a release, and writes their results to docs/reference/release-checks.md.
+"""Runs the checks of a release, and writes their results to target/release-check/checks.md.
 
 That page is the only state. A check that it shows as passed on the current commit is skipped, so the same command
-resumes an interrupted run, also in another clone. Commits that change only the page do not count as new commits.
+resumes an interrupted run. It becomes the message of the release's tag, from which the release workflow reads it.
 The exit status is 0 only if the tree is clean and every check has passed, including those that were not chosen.
 """
 
@@ -17,10 +17,9 @@ from collections.abc import Iterator
 from dataclasses import astuple, dataclass
 from pathlib import Path
 
-PAGE = Path("docs/reference/release-checks.md")
-PAGE_DRAFT = PAGE.with_suffix(".part")
 LOG_DIRECTORY = Path("target/release-check")
-ALL_BUT_PAGE = ["--", ".", f":!{PAGE}", f":!{PAGE_DRAFT}"]
+PAGE = LOG_DIRECTORY / "checks.md"
+PAGE_DRAFT = PAGE.with_suffix(".part")
 
 
 @dataclass(frozen=True)
@@ -65,7 +64,7 @@ CHECKS = [
 REMOVED_VARIABLES = """
     ARCH ARGS ARM_BINARIES BINARIES DATA KEEP PREV PREV_BINARY PROFILE
     MAKEFLAGS MAKELEVEL MFLAGS INCREMENTAL CARGO_PROFILE_DEV_INCREMENTAL CARGO_PROFILE_DEV_CODEGEN_UNITS
-    CARGO_TARGET_DIR DOCENT_BINARY DOCENT_RECORD_RELEASE DOCENT_UPDATE_DOCS
+    CARGO_TARGET_DIR DOCENT_BINARY DOCENT_COMMIT DOCENT_RECORD_RELEASE DOCENT_UPDATE_DOCS
 """.split()
 
 INTRODUCTION = """
@@ -95,11 +94,11 @@ def output_of(*command: str) -> str:
 
 
 def clean_commit() -> str:
-    """Returns the newest commit that changes more than the page. Exits if the tree differs from it."""
-    changes = output_of("git", "status", "--porcelain", "--untracked-files=normal", *ALL_BUT_PAGE)
+    """Returns the current commit. Exits if the tree differs from it."""
+    changes = output_of("git", "status", "--porcelain", "--untracked-files=normal")
     if changes:
         sys.exit(f"docent: a result counts only for a clean tree; commit or remove these changes:\n{changes}")
-    return output_of("git", "log", "-1", "--format=%H", *ALL_BUT_PAGE)[:12]
+    return output_of("git", "log", "-1", "--format=%H")[:12]
 
 
 def require_unchanged(commit: str) -> None:
@@ -144,11 +143,9 @@ def record(target: str, row: Row) -> None:
         PAGE_DRAFT.replace(PAGE)
 
 
-def run_make(check: Check, commit: str, log_path: Path) -> bool:
+def run_make(check: Check, log_path: Path) -> bool:
     """Runs the check's target, and returns whether it succeeded."""
     environment = {name: value for name, value in os.environ.items() if name not in REMOVED_VARIABLES}
-    # Otherwise, each commit of the page would rebuild the binaries, which name their commit.
-    environment["DOCENT_COMMIT"] = commit
     with log_path.open("w") as log, contextlib.ExitStack() as stack:
         directory = "."
         if check.needs_fresh_clone:
@@ -170,7 +167,7 @@ def run_unless_passed(check: Check, commit: str) -> None:
     log_path = LOG_DIRECTORY / f"{check.target}-{time.strftime('%Y%m%dT%H%M%S', time.gmtime())}-{commit}.log"
     print(f"{check.target}: running; see {log_path}", flush=True)
     start = time.monotonic()
-    has_passed = run_make(check, commit, log_path)
+    has_passed = run_make(check, log_path)
     minutes = f"{(time.monotonic() - start) / 60:.1f}"
     require_unchanged(commit)
 
@@ -208,7 +205,7 @@ def main() -> None:
         if target not in checks:
             parser.error(f"there is no check {target}; choose from: {' '.join(checks)}")
         if checks[target].needs_datasets and not os.path.isdir(os.environ.get("DOCENT_DATASETS", "")):
-            parser.error(f"{target} needs the data sets' folder in DOCENT_DATASETS; see docs/reference/benchmarks.md")
+            parser.error(f"{target} needs the data sets' folder in DOCENT_DATASETS; see bench/README.md")
 
     commit = clean_commit()
     LOG_DIRECTORY.mkdir(parents=True, exist_ok=True)

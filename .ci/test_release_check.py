@@ -23,8 +23,7 @@ class ReleaseCheckTest(unittest.TestCase):
         directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.calls = directory / "calls"
         self.root = directory / "repository"
-        (self.root / release_check.PAGE).parent.mkdir(parents=True)
-        (self.root / ".ci").mkdir()
+        (self.root / ".ci").mkdir(parents=True)
         (self.root / "Makefile").write_text(MAKEFILE)
         (self.root / ".gitignore").write_text("/target\n")
         self.set_version("1.0.0")
@@ -61,13 +60,19 @@ class ReleaseCheckTest(unittest.TestCase):
     def assert_row(self, target: str, commit: str, result: str) -> None:
         self.assertIn(f"| `{target}` | {commit} | {result} |", (self.root / release_check.PAGE).read_text())
 
-    def test_a_partial_run_is_no_success_and_resumes_from_the_committed_page(self) -> None:
+    def test_a_partial_run_is_no_success_and_resumes_from_the_page(self) -> None:
         self.assertFalse(self.succeeds(*TARGETS[:2]))
-        self.commit()
-        shutil.rmtree(self.root / "target")
         self.assertTrue(self.succeeds())
         self.assertEqual(self.called_targets(), TARGETS[2:])
         self.assert_row("soak", self.first_commit, "passed")
+
+    def test_the_message_of_a_tag_carries_the_page_to_a_tree_without_a_build(self) -> None:
+        self.assertTrue(self.succeeds())
+        self.git("tag", "--annotate", "--no-sign", "--cleanup=verbatim", f"--file={release_check.PAGE}", "v1.0.0")
+        shutil.rmtree(self.root / "target")
+        self.assertFalse(self.succeeds("--status"))
+        (self.root / release_check.PAGE).write_text(self.git("tag", "--list", "--format=%(contents)", "v1.0.0"))
+        self.assertTrue(self.succeeds("--status"))
 
     def test_a_failure_stops_no_other_check_and_stays_visible(self) -> None:
         self.assertFalse(self.succeeds(action="[ $target != chaos ]"))

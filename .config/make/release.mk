@@ -43,7 +43,7 @@ test-upgrade: test-binary-kafka ## Upgrade this tree under load to HEAD with a r
 	cargo test --locked --workspace --test cluster -- upgrade:: --ignored --nocapture
 	python3 -B chaos-tests/databases/upgrade_shop.py "$$DOCENT_PREVIOUS" "$$DOCENT_NEXT"
 
-release-check: ## Every check of a release, for hours; resumes from docs/reference/release-checks.md. CHECKS="chaos soak", ARGS=--help
+release-check: ## Every check of a release, for hours; resumes from target/release-check/checks.md. CHECKS="chaos soak", ARGS=--help
 	@python3 -B .ci/release_check.py $(ARGS) $(CHECKS)
 
 record-release: test-binary ## Write this version's fixtures, and freeze its layouts and its API

@@ -25,7 +25,15 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: .ci/version "$GITHUB_REF_NAME"
-      - run: make release-check ARGS=--status
+      - name: Require a complete table of checks in the tag's message
+        env:
+          GH_TOKEN: ${{ github.token }}
+        # The checkout can replace an annotated tag by a plain one, so the message comes from the API.
+        run: |
+          tag=$(gh api "repos/$GITHUB_REPOSITORY/git/ref/tags/$GITHUB_REF_NAME" --jq .object.sha)
+          mkdir -p target/release-check
+          gh api "repos/$GITHUB_REPOSITORY/git/tags/$tag" --jq .message >target/release-check/checks.md
+          make release-check ARGS=--status
 
   packages:
     needs: verify

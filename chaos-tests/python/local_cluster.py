@@ -159,7 +159,7 @@ class LocalCluster:
             token_file = self.write_file(f"token-{number}", self.run_cli("token", "create", "--secret-file=secret"))
             address = free_address()
             settings = {"query_listen": address, "internal_listen": free_address(), "coordinators": coordinators}
-            settings |= {"token_file": token_file.name, "data_key_file": "data.key"}
+            settings |= {"token_file": token_file.name, "data_key_file": "data.key", "gateway.require_keys": False}
             self.node_processes.append(self._configure_member("node", number, address, settings))
 
     def _configure_member(self, role: str, number: int, address: str, settings: dict[str, Any]) -> ServerProcess:

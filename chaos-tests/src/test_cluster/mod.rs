@@ -431,7 +431,10 @@ impl TestCluster {
         if self.options.is_secure {
             node.arguments.extend(["--set", "gateway.tls=true"]);
         }
-        if self.options.is_secure || self.options.require_keys {
+        if self.credentials.key.is_none() {
+            node.arguments.extend(["--set", "gateway.require_keys=false"]);
+        } else {
+            // This is the default, but not of every binary that a test upgrades from.
             node.arguments.extend(["--set", "gateway.require_keys=true"]);
         }
         credentials::register(&node.query_addr, &self.credentials);

@@ -373,8 +373,8 @@ fn a_cluster_on_several_machines_starts_from_the_documented_files() {
     let [coordinator, node] = commands.lines().collect::<Vec<_>>()[..] else {
         panic!("expected two commands: {commands}")
     };
-    // These are the defaults on the documented addresses, but not on loopback.
-    let node = &format!("{node} --set gateway.tls=true --set gateway.require_keys=true");
+    // This is the default on the documented addresses, but not on loopback.
+    let node = &format!("{node} --set gateway.tls=true");
     let mut nodes = Vec::new();
     let mut coordinators = Vec::new();
     for machine in 1..=3 {

@@ -64,6 +64,12 @@ pub async fn run_node(flags: &GlobalFlags, args: &MemberArgs) -> Result<()> {
              that terminates TLS reach this port"
         );
     }
+    if !settings.gateway.require_keys && !settings.is_query_port_loopback() {
+        tracing::warn!(
+            query_listen = settings.query_listen,
+            "gateway.require_keys is false, but clients need keys because the port is not on a loopback address"
+        );
+    }
     activate_planted_bug()?;
     let supervisor = Supervisor::new();
     supervisor.spawn_cancellable("metrics", OnExit::Fatal, metrics.clone().upkeep());

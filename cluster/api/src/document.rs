@@ -134,8 +134,8 @@ fn routes_in_group(group: &OperationGroup) -> Vec<Route> {
 }
 
 fn key_scheme() -> SecurityScheme {
-    let description = "An API key from `docent keys create`. It is optional on a loopback port, unless the node sets \
-                       `gateway.require_keys`.\n\n\
+    let description = "An API key from `docent keys create`. It is optional on a loopback port if the node sets \
+                       `gateway.require_keys = false`, as `docent up` does.\n\n\
                        A route with the role `browser_credential` also takes a publishable key from `docent keys \
                        create --publishable`, or a JSON Web Token for one user that is signed with a key from `docent \
                        keys create --signing`. Such a credential cannot set business rules, has lower limits, and \

@@ -83,12 +83,12 @@ pub struct GatewaySettings {
     pub tls_certificate_file: Option<PathBuf>,
     /// A PEM file with the private key of `tls_certificate_file`, without a passphrase.
     pub tls_key_file: Option<PathBuf>,
-    /// Requires an API key even on a loopback port, as is needed behind a proxy on the same machine. On any other
-    /// address, keys are always required.
+    /// Whether clients need an API key. `false` gives every process on this machine all roles, and is only for
+    /// development. It has no effect unless the port is on a loopback address, nor on requests that a proxy marks as
+    /// forwarded.
     pub require_keys: bool,
-    /// Host names that a loopback port accepts in addition to IP addresses and `localhost`, such as those that a proxy
-    /// on the same machine forwards. A port that requires keys accepts any name. A certificate from the cluster's
-    /// own CA is valid for these names too.
+    /// Further host names for which a certificate from the cluster's own CA is valid. A port without keys accepts only
+    /// these, IP addresses and `localhost`, while a port that requires keys accepts any name.
     pub allowed_hosts: Vec<String>,
     /// Origins whose pages may request lists without a key from a port that needs none, such as
     /// `http://localhost:3000`. Publishable keys and user tokens have origins of their own.
@@ -129,7 +129,7 @@ impl Default for GatewaySettings {
             tls: None,
             tls_certificate_file: None,
             tls_key_file: None,
-            require_keys: false,
+            require_keys: true,
             allowed_hosts: Vec::new(),
             cors_origins: Vec::new(),
             console_image_origins: Vec::new(),

@@ -92,6 +92,8 @@ fn request_topology(manifest: &BackupManifest, args: &VerifyArgs) -> Result<Requ
         coordinators: Some(1),
         base_port: Some(base_port),
         data_key_file: Some(args.data_key_file.clone()),
+        // The cluster holds the backup's personal data, which other users of this machine must not read.
+        is_secure: true,
         ..RequestedTopology::default()
     };
     requested.match_backup(manifest, &args.data_key_file)?;

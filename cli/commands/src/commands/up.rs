@@ -48,8 +48,8 @@ pub struct UpArgs {
     /// Use a backup's placement key and shards and require its data key, in preparation for `docent backup restore DIR`
     #[arg(long, value_name = "DIR", value_parser = LocationParser, conflicts_with = "placement_key")]
     from_backup: Option<Location>,
-    /// Require TLS and API keys, as a cluster on several machines does, and print how to connect. A cluster that is
-    /// created with this flag keeps it
+    /// Require TLS and API keys, as a cluster on several machines does, and print how to connect. The cluster keeps
+    /// this flag for later starts
     #[arg(long)]
     secure: bool,
     /// Time limit for the cluster to become ready

@@ -174,6 +174,7 @@ fn spawn_process(
         }
     }
     if layout.credentials.is_some() {
+        // The settings file says the same, but inherited variables would override it.
         command.env("DOCENT_NODE__GATEWAY__TLS", "true").env("DOCENT_NODE__GATEWAY__REQUIRE_KEYS", "true");
     }
     command

@@ -11,11 +11,14 @@
 //! DIR/coordinator-1.log, DIR/node-1.log
 //! ```
 //!
-//! The settings files are written only once, so the operator can edit them.
+//! The settings files are written only once, so the operator can edit them. A later start changes only whether a
+//! node requires TLS and keys.
 
 use crate::error::{CliError, Result};
 use crate::local::access::{self, LocalCredentials};
 use crate::local::data_key::LocalDataKey;
+use crate::local::port_settings::write_port_settings;
+use crate::profiles;
 use docent_backup::manifest::BackupManifest;
 use docent_client::ClusterClient;
 use docent_security::{ClusterSecret, JoinTokenOptions};
@@ -67,7 +70,7 @@ pub struct LocalTopology {
     /// The file of the data key, if it is not the default one beside the directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_key_file: Option<PathBuf>,
-    /// Whether the cluster was created with `--secure`. It then always requires TLS and keys.
+    /// Whether the cluster has been started with `--secure`. It then always requires TLS and keys.
     #[serde(default)]
     pub is_secure: bool,
 }
@@ -263,11 +266,15 @@ impl LocalClusterLayout {
         let needs_key = topology.data_key_fingerprint.is_empty() && !dir.join("secret").exists();
         let required_key = (!needs_key).then_some(topology.data_key_fingerprint.as_str());
         let data_key = LocalDataKey::open(&dir, given_path, required_key)?;
+        let becomes_secure = requested.is_secure && !topology.is_secure;
         if needs_key {
             topology.data_key_fingerprint = data_key.fingerprint;
-            // The file is written again below, with the key's fingerprint.
+        }
+        topology.is_secure |= requested.is_secure;
+        if needs_key || becomes_secure {
             let file = dir.join(TOPOLOGY_FILE);
-            std::fs::remove_file(&file).map_err(|error| CliError::io("replace", &file, &error))?;
+            let text = topology_text(&topology)?;
+            profiles::replace(&file, &text).map_err(|error| CliError::io("replace", &file, &error))?;
         }
         let data_key_file = data_key.path;
         let mut layout = LocalClusterLayout {
@@ -280,7 +287,7 @@ impl LocalClusterLayout {
             _lock: lock,
         };
         layout.write_missing_files()?;
-        if requested.is_secure || layout.topology.is_secure {
+        if layout.topology.is_secure {
             let secret = ClusterSecret::read(&layout.secret_file())?;
             layout.credentials = Some(LocalCredentials::write(&layout.dir, &secret)?);
         }
@@ -289,9 +296,7 @@ impl LocalClusterLayout {
 
     /// Writes the files that do not exist yet, so that an interrupted first start can be completed.
     fn write_missing_files(&self) -> Result<()> {
-        let text = toml::to_string(&self.topology).map_err(|error| CliError::failed(error.to_string()))?;
-        let header = "# Written by `docent up`, which reads this file to restart the cluster.\n";
-        create_if_missing(&self.dir.join(TOPOLOGY_FILE), &format!("{header}{text}"))?;
+        create_if_missing(&self.dir.join(TOPOLOGY_FILE), &topology_text(&self.topology)?)?;
         let secret_file = self.secret_file();
         let secret = if secret_file.exists() {
             ClusterSecret::read(&secret_file)?
@@ -313,6 +318,9 @@ impl LocalClusterLayout {
                 }
             };
             create_if_missing(&self.config_path(member), &settings.to_string())?;
+            if member.kind == LocalMemberKind::Node {
+                write_port_settings(&self.config_path(member), self.topology.is_secure)?;
+            }
         }
         Ok(())
     }
@@ -446,6 +454,11 @@ pub fn create_private_dir(dir: &Path) -> std::io::Result<()> {
 /// Returns true if a directory has any entry other than the lock file.
 fn has_content(dir: &Path) -> std::io::Result<bool> {
     Ok(std::fs::read_dir(dir)?.flatten().any(|entry| entry.file_name() != LOCK_FILE))
+}
+
+fn topology_text(topology: &LocalTopology) -> Result<String> {
+    let text = toml::to_string(topology).map_err(|error| CliError::failed(error.to_string()))?;
+    Ok(format!("# Written by `docent up`, which reads this file to restart the cluster.\n{text}"))
 }
 
 /// Reads the topology file. Returns `None` if it does not exist.

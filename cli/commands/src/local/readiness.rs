@@ -41,7 +41,7 @@ struct NodeReadinessClient {
     client: ClusterClient,
 }
 
-/// Fetches a local node's status. If the node sets `gateway.require_keys`, the bootstrap key is presented.
+/// Fetches a local node's status. If the operator has made it require keys, the bootstrap key is presented.
 async fn fetch_local_status(layout: &LocalClusterLayout, node: &NodeReadinessClient) -> Result<v1::Cluster> {
     match fetch_cluster_status(&node.client).await {
         Err(error) if error.kind == ErrorKind::Unauthenticated && layout.credentials.is_none() => {

@@ -113,3 +113,38 @@ fn invalid_topologies_are_usage_errors_and_leave_no_topology_file() {
     assert!(!dir.join(TOPOLOGY_FILE).exists());
     assert!(LocalClusterLayout::prepare(&dir, &RequestedTopology::default()).is_ok());
 }
+
+fn gateway_settings(dir: &Path) -> toml::Value {
+    let text = std::fs::read_to_string(dir.join("node-2/config.toml")).unwrap();
+    text.parse::<toml::Table>().unwrap()["gateway"].clone()
+}
+
+#[test]
+fn a_cluster_stays_secure_in_its_settings_files_once_it_was_started_so() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("cluster");
+    drop(prepare_two_nodes(&dir));
+    assert_eq!(gateway_settings(&dir)["require_keys"].as_bool(), Some(false));
+
+    let secure = RequestedTopology { is_secure: true, ..RequestedTopology::default() };
+    drop(LocalClusterLayout::prepare(&dir, &secure).unwrap());
+    assert!(prepare_two_nodes(&dir).credentials.is_some());
+    for key in ["require_keys", "tls"] {
+        assert_eq!(gateway_settings(&dir)[key].as_bool(), Some(true), "{key}");
+    }
+}
+
+#[test]
+fn a_start_opens_a_port_only_if_its_settings_file_is_silent_and_keeps_all_edits() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("cluster");
+    drop(prepare_two_nodes(&dir));
+    let file = dir.join("node-2/config.toml");
+    for (own_line, requires_keys) in [("exports_max = 2", false), ("require_keys = true", true)] {
+        let edited = format!("name = 'mine' # as on the diagram\n\n[gateway]\n{own_line}\n");
+        std::fs::write(&file, &edited).unwrap();
+        drop(prepare_two_nodes(&dir));
+        assert_eq!(gateway_settings(&dir)["require_keys"].as_bool(), Some(requires_keys));
+        assert!(std::fs::read_to_string(&file).unwrap().starts_with(&edited));
+    }
+}

@@ -8,6 +8,7 @@
 
 use crate::collection_name::take_collection_name;
 use crate::connection_handler::RequestResources;
+use crate::forwarding::needs_key;
 use crate::http::error::HttpError;
 use crate::http::path_without_action;
 use crate::origin::is_grpc;
@@ -114,7 +115,8 @@ impl From<KeyRejection> for Refusal {
 }
 
 impl AccessPolicy {
-    /// Creates the policy of a port. Unless `are_keys_required`, a request without a key has the roles of `gateway`.
+    /// Creates the policy of a port. Unless `are_keys_required`, a request without a key has the roles of `gateway`,
+    /// if no proxy has forwarded it.
     pub(crate) fn new(gateway: Gateway, are_keys_required: bool) -> AccessPolicy {
         let mut http_operations = BTreeMap::new();
         for route in Route::ALL {
@@ -200,7 +202,9 @@ impl AccessPolicy {
         }
         let mut principal = match authenticated {
             Ok(principal) => principal,
-            Err(KeyRejection::Missing) if !self.are_keys_required => Principal::new(self.gateway.principal().roles),
+            Err(KeyRejection::Missing) if !needs_key(self.are_keys_required, headers) => {
+                Principal::new(self.gateway.principal().roles)
+            }
             // A health check must not fail because the key of its client has expired.
             Err(_) if is_public => Principal::new(RoleSet::default()),
             Err(rejection) => return Err(rejection.into()),
@@ -296,7 +300,8 @@ pub(crate) async fn control_access(
 
     request.extensions_mut().insert(CallerGateway(caller.clone()));
     if matches!(operation, Some(Operation::GetCaller | Operation::GetOpenApi)) {
-        request.extensions_mut().insert(AreKeysRequired(policy.are_keys_required));
+        let are_keys_required = needs_key(policy.are_keys_required, request.headers());
+        request.extensions_mut().insert(AreKeysRequired(are_keys_required));
     }
     let is_stream = operation.is_some_and(|operation| operation.permission().kind == AccessKind::Stream);
     let mut call = AuditedCall { caller: &caller, operation, peer, outcome: CallOutcome::Abandoned };

@@ -2,6 +2,7 @@
 
 use crate::collection_name::peek_collection_name;
 use crate::collector::{basic_user_name, has_credential_form};
+use crate::forwarding::needs_key;
 use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use docent_gateway::Gateway;
 use docent_gateway::gateway::pool::CallerClass;
@@ -29,7 +30,7 @@ pub(crate) fn classify_caller(
     let is_backend = match authorization.and_then(presented_kind) {
         Some(ApiKeyKind::Secret) => principal.is_some(),
         Some(ApiKeyKind::Publishable | ApiKeyKind::Signing) => false,
-        None => !are_keys_required,
+        None => !needs_key(are_keys_required, headers),
     };
     let mut collection = principal.as_ref().and_then(|principal| principal.own_collection());
     if let Some(person) = principal.as_ref().and_then(|principal| principal.person()) {

@@ -8,6 +8,7 @@
 //! | `tls` | completes the TLS handshake, and tells a plaintext client to use TLS |
 //! | `connection` | runs HTTP/1 or HTTP/2 on a connection |
 //! | `request_count` | counts requests, including malformed ones |
+//! | `forwarding` | recognizes requests from a proxy, which need a key on every port |
 //! | `caller_class` | tells the backend's requests from those of browsers and unknown callers |
 //! | `connection_handler` | charges request and response bytes to the memory budget of that class |
 //! | `gzip` | decompresses requests and compresses responses |
@@ -31,6 +32,7 @@ mod connection_handler;
 pub mod console;
 mod cors;
 mod decoded_size;
+mod forwarding;
 mod groups;
 mod grpc;
 mod gzip;

@@ -50,7 +50,7 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Who can reach a query port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenScope {
-    /// Only processes on this machine can. They need no key unless `gateway.require_keys` is set.
+    /// Only processes on this machine can. They need a key unless `gateway.require_keys` is false.
     Loopback,
     /// Other machines can, so every client needs a key.
     Network,

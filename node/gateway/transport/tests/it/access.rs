@@ -78,7 +78,32 @@ async fn a_network_port_refuses_a_request_without_reading_its_body() {
 }
 
 #[tokio::test]
-async fn a_loopback_port_needs_no_key_but_checks_a_presented_one() {
+async fn a_loopback_port_requires_a_key_by_default() {
+    let gateway = FakeCluster::new().gateway_with(docent_gateway::GatewaySettings::default());
+    let router = docent_transport::service(gateway, Arc::new(String::new), ListenScope::Loopback);
+    let request = Request::get("/v1/users/ann").body(Body::empty()).unwrap();
+    assert_eq!(router.oneshot(request).await.unwrap().status(), 401);
+}
+
+#[tokio::test]
+async fn a_forwarded_request_needs_a_key_on_a_port_without_keys() {
+    let port = PortWithKey::new(ListenScope::Loopback, &[Role::Admin]);
+    for name in ["Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Proto", "X-Real-IP", "CF-Connecting-IP"] {
+        let forwarded = |path: &str| Request::get(path).header(name, "203.0.113.7");
+        let cases = [
+            (forwarded("/v1/users/ann"), 401),
+            (forwarded("/v1/users/ann").header("authorization", &port.authorization), 200),
+            (forwarded("/healthz"), 200),
+        ];
+        for (request, status) in cases {
+            let response = port.router.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
+            assert_eq!(response.status(), status, "{name}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_loopback_port_without_keys_checks_a_presented_one() {
     let port = PortWithKey::new(ListenScope::Loopback, &[Role::Query]);
     assert_eq!(port.send(None, "GET /v1/users/ann", "").await.0, 200);
     assert_eq!(port.status_with_key("GET /v1/users/ann", "").await, 403);

@@ -52,7 +52,7 @@ const EVENT: &str = r#"{"events":[{"user_id":"ann","item_id":"i1"}]}"#;
 
 #[tokio::test]
 async fn a_connection_with_an_incomplete_request_is_closed() {
-    let settings = GatewaySettings { first_request_timeout_ms: 0, stall_timeout_ms: 100, ..GatewaySettings::default() };
+    let settings = GatewaySettings { first_request_timeout_ms: 0, stall_timeout_ms: 100, ..open_port_settings() };
     let (_supervisor, addr) = serve(settings).await;
     let incomplete_requests = [
         "",
@@ -68,7 +68,7 @@ async fn a_connection_with_an_incomplete_request_is_closed() {
 
 #[tokio::test]
 async fn a_body_beyond_the_memory_budget_is_rejected_while_small_ones_succeed() {
-    let settings = GatewaySettings { memory_bytes_max: 1 << 20, ..GatewaySettings::default() };
+    let settings = GatewaySettings { memory_bytes_max: 1 << 20, ..open_port_settings() };
     let (_supervisor, addr) = serve(settings).await;
     let head = "POST /v1/events HTTP/1.1\r\nhost: localhost";
     let large = send_request(&addr, head, &" ".repeat(900 << 10)).await;
@@ -79,7 +79,7 @@ async fn a_body_beyond_the_memory_budget_is_rejected_while_small_ones_succeed() 
 
 #[tokio::test]
 async fn the_loopback_port_accepts_writes_from_curl_and_rejects_cross_site_requests() {
-    let (supervisor, addr) = serve(GatewaySettings::default()).await;
+    let (supervisor, addr) = serve(open_port_settings()).await;
     let curl = format!("POST /v1/events HTTP/1.1\r\nhost: {addr}\r\ncontent-type: application/x-www-form-urlencoded");
     assert!(send_request(&addr, &curl, EVENT).await.starts_with("HTTP/1.1 200"));
     let page = format!("{curl}\r\norigin: https://evil.example");

@@ -268,7 +268,7 @@ async fn ingest_deferred(gateway: &Gateway, events: Vec<EventInput>) -> Vec<Even
 async fn deferred_requests_hold_no_slot_share_an_entry_and_get_their_own_outcomes() {
     let fake = FakeCluster::new();
     fake.state().metadata.upgrade.finalized_format = Some(command::SHARED_APPEND_FORMAT);
-    let gateway = fake.gateway_with(GatewaySettings { writes_in_flight_max: 1, ..GatewaySettings::default() });
+    let gateway = fake.gateway_with(GatewaySettings { writes_in_flight_max: 1, ..open_port_settings() });
     let batches = [["a", "b"], ["b", "c"], ["d", "urgent"]].map(|ids| ids.map(|id| event("ann", "i1", id)).to_vec());
     let deferred = join_all(batches.map(|events| ingest_deferred(&gateway, events)));
     let overtake_and_flush = async {

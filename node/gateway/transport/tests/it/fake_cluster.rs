@@ -229,6 +229,11 @@ fn request_for_subject(subject: QuerySubject, n: u32) -> RecommendRequest {
     RecommendRequest { deadline_ms: 1_000, ..RecommendRequest::new(subject).with_page_size(n) }
 }
 
+/// Returns the default settings, except that a loopback port needs no key.
+pub(crate) fn open_port_settings() -> GatewaySettings {
+    GatewaySettings { require_keys: false, ..GatewaySettings::default() }
+}
+
 /// Returns settings with short timeouts, which are still far above what a responding fake needs.
 pub(crate) fn settings() -> GatewaySettings {
     GatewaySettings {
@@ -237,7 +242,7 @@ pub(crate) fn settings() -> GatewaySettings {
         write_deadline_ms: 400,
         staleness_ms_max: 150,
         suspect_ms: 5_000,
-        ..GatewaySettings::default()
+        ..open_port_settings()
     }
 }
 

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 const BUSY_MS: i64 = 800;
 
 fn one_slot() -> GatewaySettings {
-    GatewaySettings { in_flight_max: 1, writes_in_flight_max: 1, ..GatewaySettings::default() }
+    GatewaySettings { in_flight_max: 1, writes_in_flight_max: 1, ..open_port_settings() }
 }
 
 /// Runs `request` while another `operation` holds the only slot for [`BUSY_MS`].
@@ -45,8 +45,7 @@ async fn a_query_waits_for_a_slot_for_at_most_half_of_its_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn a_long_list_that_waits_for_its_turn_does_not_delay_a_short_one() {
-    let limits =
-        GatewaySettings { active_queries_max: 1, large_queries_in_flight_max: 1, ..GatewaySettings::default() };
+    let limits = GatewaySettings { active_queries_max: 1, large_queries_in_flight_max: 1, ..open_port_settings() };
     let gateway = FakeCluster::new().gateway_with(limits);
     let _other_long_list = gateway.acquire_list_permit(100, gateway.query_deadline(0)).await.unwrap();
     let mut long_list = gateway.recommendations().recommend(request_for_user("ann", 100));
@@ -59,7 +58,7 @@ async fn a_long_list_that_waits_for_its_turn_does_not_delay_a_short_one() {
 #[tokio::test(start_paused = true)]
 #[expect(clippy::disallowed_methods, reason = "the test is about the order of tasks in the runtime")]
 async fn long_lists_that_never_wait_for_a_shard_do_not_run_ahead_of_a_short_one() {
-    let gateway = FakeCluster::new().gateway_with(GatewaySettings::default());
+    let gateway = FakeCluster::new().gateway_with(open_port_settings());
     let mut long_lists = Vec::new();
     for _ in 0..10 {
         let gateway = gateway.clone();

@@ -337,7 +337,7 @@ async fn both_versions_of_reflection_describe_the_public_services() {
 }
 
 fn settings_allowing_origin(origin: &str) -> GatewaySettings {
-    GatewaySettings { cors_origins: vec![origin.to_owned()], ..GatewaySettings::default() }
+    GatewaySettings { cors_origins: vec![origin.to_owned()], ..open_port_settings() }
 }
 
 /// Returns the responses to a browser's CORS preflight request and to the call itself.

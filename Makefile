@@ -35,7 +35,7 @@ test-unit: setup ## Unit tests, quick in-process tests and the layout test; no c
 	@export $(QUICK_BUILD)
 	.ci/run-tests 6 except training $(UNIT_TEST_PACKAGES) -- $(addprefix --skip ,$(SLOW_TESTS))
 
-check: ## Lints and formatting
+check: check-scripts ## Lints, formatting and types
 	@.ci/setup build
 	cargo fmt --all --check
 	MAKEFILES="$(CURDIR)/.ci/quick-c-libraries.mk" cargo clippy --locked --workspace --all-targets -- -D warnings

@@ -1,9 +1,18 @@
-# Doctests, and checks of the workflows, the dependencies and the statistics.
+# Doctests, and checks of the scripts, the workflows, the dependencies and the statistics.
 
-.PHONY: test-doc check-workflows deny check-intervals
+.PHONY: test-doc check-scripts check-workflows deny check-intervals
 
 test-doc: test-binary
 	cargo test --locked $(TEST_PACKAGES) --doc --quiet
+
+target/python-linters: .config/linters/requirements.txt
+	@.ci/setup check-scripts
+	rm -rf $@
+	.ci/pip $@ --requirement $<
+
+# The projects' own packages have the types of their dependencies.
+check-scripts: target/python-linters .config/linters/$(NPM_PACKAGES) node/console/$(NPM_PACKAGES) typescript-examples ## A part of `make check`: ruff and mypy for Python, Biome and tsc for TypeScript
+	python3 -B .ci/check_scripts.py
 
 check-workflows: ## Lint the workflows and the scripts of .ci, and test release-check. Needs actionlint and shellcheck, or micromamba
 	@export PATH="$(CURDIR)/target/linters/bin:$$PATH"

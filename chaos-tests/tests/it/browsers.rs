@@ -343,3 +343,18 @@ fn a_page_cannot_backdate_its_list() {
     eventually("the list is stored", || stored_ms().is_some());
     assert!(stored_ms() >= Some(started_ms));
 }
+
+#[test]
+fn events_without_ids_count_once_when_a_proxy_repeats_their_request() {
+    let shop = BrowserTestCluster::start();
+    let authorization = format!("Bearer {}", shop.create_key(&["--publishable"]));
+    let send = |request_id: &str, item_id: &str| {
+        let view = json!({ "user_id": "visitor", "item_id": item_id });
+        let body = json!({ "events": [view, view] }).to_string();
+        let headers =
+            [("authorization", &*authorization), ("content-type", "application/json"), ("idempotency-key", request_id)];
+        assert_eq!(shop.send_from_page(SHOP_ORIGIN, "POST /v1/events", &headers, &body).0, 200);
+        shop.events_of("publishable:visitor").len()
+    };
+    assert_eq!([send("a", "sofa"), send("a", "sofa"), send("b", "sofa"), send("b", "desk")], [2, 2, 4, 6]);
+}

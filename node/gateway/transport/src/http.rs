@@ -30,6 +30,7 @@ mod data;
 pub mod error;
 mod examples;
 mod experiments;
+mod idempotency_key;
 mod imports;
 mod join_tokens;
 mod json_types;

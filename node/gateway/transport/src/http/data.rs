@@ -2,12 +2,13 @@
 
 use super::body::{EmptyBody, StrictJson};
 use super::error::HttpError;
+use super::idempotency_key::derive_missing_event_ids;
 use super::preconditions::{self, IfMatch};
 use super::query::{StrictQuery, UserEventsParams};
 use super::{HttpState, JsonResult, PathSegment, decode_segment};
 use crate::groups::HandlerGroups;
 use axum::extract::State;
-use axum::http::HeaderName;
+use axum::http::{HeaderMap, HeaderName};
 use docent_api::Empty;
 use docent_api::events::{DeleteEventsResponse, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse};
 use docent_api::items::{ChangeItemsRequest, ChangeItemsResponse, Item, ItemChange, PutItemsRequest};
@@ -63,9 +64,11 @@ fn convert_list<T, U>(
 
 pub(super) async fn post_events(
     State(app): State<HttpState>,
+    headers: HeaderMap,
     StrictJson(body): StrictJson<IngestEventsRequest>,
 ) -> JsonResult<IngestEventsResponse> {
-    let events = body.events.into_iter().map(Into::into).collect();
+    let mut events: Vec<_> = body.events.into_iter().map(Into::into).collect();
+    derive_missing_event_ids(&headers, &mut events);
     let ingester = app.gateway.events().with_deferral(body.defer);
     let response = ingester.ingest_with_impressions(events, body.impressions, body.replace).await?;
     Ok(axum::Json(response.into()))

@@ -63,7 +63,7 @@ pub struct DataSampleSize {
 /// A property of the data that makes recommendations worse.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DataQualityWarning {
-    /// One of `no_events`, `undeclared_type`, `missing_value`, `outside_scale`, `negative_values`,
+    /// One of `no_events`, `undeclared_type`, `missing_value`, `outside_scale`, `unused_value`, `negative_values`,
     /// `timestamp_in_seconds`, `future_timestamps`, `same_timestamp`, `no_recent_events`, `few_likes`,
     /// `single_event_users`, `dominant_user`, `dominant_item`, `items_without_metadata`, `items_without_title`,
     /// `narrow_lists`, `suspected_burst` and `exposure_incomplete`, or `collector_` followed by the reason why the

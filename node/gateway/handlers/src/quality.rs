@@ -194,6 +194,16 @@ impl DataSample<'_> {
                     format!("{events} and a value outside its scale"),
                     "declare the right `scale = [MIN, MAX]` with `docent schema apply`, or use one type for each scale",
                 ),
+                EventWarningKind::ShareTooLarge => warning(
+                    "outside_scale",
+                    format!("{events} and a share far above 1, which counts as 1"),
+                    "send shares from 0 to 1, or declare `measure = \"amount\"` for seconds or plays",
+                ),
+                EventWarningKind::UnusedValue => warning(
+                    "unused_value",
+                    format!("{events} and a value that does not change how much they count"),
+                    "declare `measure = \"share\"` or `measure = \"amount\"` with `docent schema apply`",
+                ),
                 EventWarningKind::TimestampInSeconds => warning(
                     "timestamp_in_seconds",
                     format!("{events} and are from before 1973, so their timestamps are probably in seconds"),

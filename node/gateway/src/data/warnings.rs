@@ -26,6 +26,8 @@ pub enum EventWarningKind {
     MissingValue,
     OutsideScale,
     TimestampInSeconds,
+    ShareTooLarge,
+    UnusedValue,
 }
 
 /// Timestamps before this one, in March 1973, were probably given in seconds instead of milliseconds.
@@ -92,6 +94,8 @@ pub fn check_event(
             Some(EventWarningKind::OutsideScale)
         }
         _ if (1..MIN_PLAUSIBLE_TIMESTAMP_MS).contains(&timestamp_ms) => Some(EventWarningKind::TimestampInSeconds),
+        Some(value) if schema.is_implausible_share(type_name, value) => Some(EventWarningKind::ShareTooLarge),
+        Some(value) if value != 1.0 && schema.ignores_consumed_amount(type_name) => Some(EventWarningKind::UnusedValue),
         _ => None,
     }
 }
@@ -106,9 +110,39 @@ fn warning_message(schema: &Schema, name: &str, kind: EventWarningKind) -> Strin
         (EventWarningKind::TimestampInSeconds, _) => format!(
             "events of type {name:?} are from before 1973: a numeric timestamp is in milliseconds since 1970, not seconds"
         ),
+        (EventWarningKind::ShareTooLarge, _) => format!(
+            "values of type {name:?} are shares, where 1 is the whole item, but these are far larger and count as 1; \
+             send shares, or declare `measure = \"amount\"` for seconds or plays"
+        ),
+        (EventWarningKind::UnusedValue, _) => format!(
+            "values of type {name:?} are stored, but each event counts as the same like; declare `measure = \"share\"` \
+             or `measure = \"amount\"` with `docent schema apply`"
+        ),
         (EventWarningKind::OutsideScale, scale) => format!(
             "values of type {name:?} lie outside its scale{}; declare another one with `scale = [MIN, MAX]` in the file passed to `docent schema apply`",
             scale.map(|scale| format!(", which is {scale}")).unwrap_or_default()
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::schema::measure::ValueMeasure;
+
+    #[test]
+    fn a_value_that_is_not_read_as_it_was_meant_gets_a_warning() {
+        let check = |schema: &Schema, name, value| check_event(schema, name, Some(value), MIN_PLAUSIBLE_TIMESTAMP_MS);
+        let mut schema = Schema::default();
+        assert_eq!(check(&schema, "watch", 600.0), Some(EventWarningKind::UnusedValue));
+        for (name, value) in [("watch", 1.0), ("purchase", 600.0), ("add_to_cart", 600.0), ("rating", 4.0)] {
+            assert_eq!(check(&schema, name, value), None, "{name}");
+        }
+
+        schema.types.get_mut("watch").unwrap().measure = Some(ValueMeasure::Share);
+        assert_eq!(check(&schema, "watch", 600.0), Some(EventWarningKind::ShareTooLarge));
+        assert_eq!(check(&schema, "watch", 1.3), None);
+        schema.types.get_mut("watch").unwrap().measure = Some(ValueMeasure::Amount);
+        assert_eq!(check(&schema, "watch", 600.0), None);
     }
 }

@@ -141,6 +141,9 @@ impl CoordinatorHandler {
             CoordinatorRequest::Activate(version) => {
                 self.propose_activation(CoordinatorCommand::ActivateManually(version), deadline).await
             }
+            CoordinatorRequest::ActivateIfLive { version, if_live } => {
+                self.propose_activation(CoordinatorCommand::ActivateIfLive { version, if_live }, deadline).await
+            }
             CoordinatorRequest::Rollback => self.propose_activation(CoordinatorCommand::Rollback, deadline).await,
             CoordinatorRequest::ChangeExperiment(mut change) => {
                 self.correct_experiment_times(&mut change);
@@ -318,6 +321,9 @@ impl CoordinatorHandler {
         };
         let metadata_index = self.leader_view.with_state(|state| state.metadata().index);
         let mut warnings = Vec::new();
+        if let PlacementChange::Drain(node) | PlacementChange::Remove(node) = change {
+            warnings.extend(self.leader_view.with_state(|state| moves::no_spare_node_warning(state.metadata(), node)));
+        }
         if let PlacementChange::Remove(node) = change {
             warnings.extend(self.leader_view.with_state(|state| state.join_token_warning(node, self.clock.now_ms())));
         }
@@ -873,7 +879,7 @@ request_names! {
     CoordinatorRequest::ReportJob(_) => "report_job",
     CoordinatorRequest::StartTraining(_) => "start_training",
     CoordinatorRequest::CancelJob(_) => "cancel_job",
-    CoordinatorRequest::Activate(_) => "activate",
+    CoordinatorRequest::Activate(_) | CoordinatorRequest::ActivateIfLive { .. } => "activate",
     CoordinatorRequest::Rollback => "rollback",
     CoordinatorRequest::ChangeExperiment(_) => "change_experiment",
     CoordinatorRequest::ChangePlacement { .. } => "change_placement",

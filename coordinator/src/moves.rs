@@ -203,6 +203,24 @@ pub(crate) fn is_excluded_from_placement(
     })
 }
 
+/// Warns if a node that is to be emptied has voters for which no other node is left, in any collection.
+pub(crate) fn no_spare_node_warning(metadata: &ClusterMetadata, leaving: NodeId) -> Option<String> {
+    let mut stuck_count = 0;
+    for shard in metadata.shards() {
+        let has_voter = |node: NodeId| shard.replicas.iter().any(|replica| replica.node == node);
+        let is_spare = |node: &ClusterMember| node.is_alive && node.state == NodeState::Active && !has_voter(node.id);
+        if has_voter(leaving) && !metadata.nodes.values().any(is_spare) {
+            stuck_count += 1;
+        }
+    }
+    (stuck_count > 0).then(|| {
+        format!(
+            "{stuck_count} of the replicas on node {leaving} cannot be rebuilt, because every other active node that \
+             is up has a replica of the same shard: add a node first, or those shards stay a replica short until you do"
+        )
+    })
+}
+
 /// Returns true if the shard has a leader whose committed membership matches the metadata.
 pub(crate) fn has_stable_leader(shard: &ShardPlacement, liveness: &LivenessTracker) -> bool {
     let membership = liveness.reported_membership(shard.id);

@@ -103,7 +103,8 @@ fn plan_training(
     time: PlanTime,
 ) -> Vec<CoordinatorCommand> {
     let mut due = Vec::new();
-    if expired_live_version(collection, state.metadata().format(), time.wall_ms).is_some() {
+    let has_expired_chain = expired_live_version(collection, state.metadata().format(), time.wall_ms).is_some();
+    if has_expired_chain && !collection.is_rolled_back() {
         due.push(CoordinatorCommand::QueueFullRun { now_ms: time.wall_ms });
     } else {
         due.extend(crate::model_updates::due_command(policy, state.metadata(), collection, liveness, time.wall_ms));

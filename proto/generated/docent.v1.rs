@@ -1184,6 +1184,10 @@ pub struct ChangeScenariosRequest {
     /// unchanged.
     #[prost(bool, tag = "3")]
     pub is_restore: bool,
+    /// If set, the request is refused unless each scenario that would change has this revision. 0 means that it must not
+    /// exist.
+    #[prost(uint64, optional, tag = "4")]
+    pub if_revision: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListScenariosRequest {}
@@ -1601,6 +1605,9 @@ pub struct Member {
     /// The binary that the member last reported. Absent for a moment after a node has started.
     #[prost(message, optional, tag = "8")]
     pub build: ::core::option::Option<MemberBuild>,
+    /// The replicas that a node hosts in all collections. Absent for a coordinator, and for the key of a collection.
+    #[prost(uint64, optional, tag = "9")]
+    pub replica_count: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberBuild {
@@ -1884,6 +1891,9 @@ pub struct Model {
     pub imported_vectors: ::core::option::Option<ModelImport>,
     #[prost(message, optional, tag = "14")]
     pub imported_ranker: ::core::option::Option<ModelImport>,
+    /// True for the version that was live before, to which a rollback returns.
+    #[prost(bool, tag = "15")]
+    pub is_rollback_target: bool,
 }
 /// Item vectors or a ranker that were trained elsewhere.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1992,9 +2002,19 @@ pub struct ActivateModelRequest {
     /// If true, activates the version even if it is worse than the live version.
     #[prost(bool, tag = "2")]
     pub force: bool,
+    /// If set, the request is refused unless this version is live. 0 stands for none.
+    #[prost(uint64, optional, tag = "3")]
+    pub if_live: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RollbackModelRequest {}
+pub struct RollbackModelRequest {
+    /// If set, the request is refused unless this version is live.
+    #[prost(uint64, optional, tag = "1")]
+    pub if_live: ::core::option::Option<u64>,
+    /// If set, the request is refused unless this is the version that was live before.
+    #[prost(uint64, optional, tag = "2")]
+    pub to: ::core::option::Option<u64>,
+}
 /// See docs/experiments.md. A metric is `clicks`, `purchases`, `revenue` or `total_revenue`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StartExperimentRequest {
@@ -2105,6 +2125,12 @@ pub struct RollOutExperimentRequest {
     /// Default: the winner.
     #[prost(string, optional, tag = "2")]
     pub arm: ::core::option::Option<::prost::alloc::string::String>,
+    /// If set, the request is refused unless the arm still has this `fingerprint`.
+    #[prost(string, optional, tag = "3")]
+    pub if_fingerprint: ::core::option::Option<::prost::alloc::string::String>,
+    /// If true, rolls the arm out even if it has `untested_scenarios`.
+    #[prost(bool, tag = "4")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveExperimentRequest {
@@ -2215,6 +2241,12 @@ pub struct ExperimentArm {
     /// The value of all purchases since each user's first list, clicked or not, less refunds.
     #[prost(message, optional, tag = "13")]
     pub total_revenue: ::core::option::Option<ArmMetric>,
+    /// Changes with everything that a roll-out of the arm would copy, activate or replace.
+    #[prost(string, tag = "14")]
+    pub fingerprint: ::prost::alloc::string::String,
+    /// Those of the arm's and the experiment's scenarios that were edited after the end. Empty after a roll-out.
+    #[prost(string, repeated, tag = "15")]
+    pub untested_scenarios: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2314,12 +2346,15 @@ pub struct ExportedEnrollment {
     #[prost(double, tag = "5")]
     pub earlier_revenue: f64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ActivateModelResponse {
     #[prost(uint64, tag = "1")]
     pub version: u64,
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
+    /// After a rollback: which automatic updates it pauses, and how to resume them.
+    #[prost(string, optional, tag = "3")]
+    pub pause_reason: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Training settings by key, such as `algorithm`, `dim` or `holdout`. The reference and `/v1/openapi.json` list
 /// their ranges and defaults. Absent keys take their defaults. A setting that belongs to another algorithm is rejected.

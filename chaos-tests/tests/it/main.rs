@@ -78,6 +78,7 @@ mod narrow_lists;
 mod new_users;
 mod object_storage;
 mod operations;
+mod operator_actions;
 mod order_owners;
 mod peer_imports;
 mod permissions;

@@ -23,12 +23,20 @@ pub(crate) async fn fetch_all(cluster: &ClusterClient) -> Result<Vec<v1::Model>>
 
 /// Makes a version live. With `force`, it does so even if the version was held back for its quality. If it
 /// is an unloaded rollback target, this waits until the nodes have loaded it.
-pub(crate) async fn activate(cluster: &ClusterClient, version: u64, force: bool) -> Result<v1::ActivateModelResponse> {
+pub(crate) async fn activate(
+    cluster: &ClusterClient,
+    request: v1::ActivateModelRequest,
+) -> Result<v1::ActivateModelResponse> {
+    let version = request.version;
     let started_at = Instant::now();
     let mut has_printed_note = false;
     while started_at.elapsed() < RELOAD_TIMEOUT {
-        let request = v1::ActivateModelRequest { version, force };
-        match cluster.call_idempotent(GrpcClient::activate_model, request).await {
+        // With a condition, a second attempt would be refused because the first one has succeeded.
+        let outcome = match request.if_live {
+            Some(_) => cluster.call_at_most_once(GrpcClient::activate_model, request).await,
+            None => cluster.call_idempotent(GrpcClient::activate_model, request).await,
+        };
+        match outcome {
             Err(error) if reloading_version(&error).is_some() => {}
             Err(error) => return Err(error),
             Ok(live) => {
@@ -51,11 +59,14 @@ pub(crate) async fn activate(cluster: &ClusterClient, version: u64, force: bool)
 }
 
 /// Makes the previous version live, and waits for the nodes if they have to load it first.
-pub(crate) async fn roll_back(cluster: &ClusterClient) -> Result<v1::ActivateModelResponse> {
-    let outcome = cluster.call_at_most_once(GrpcClient::rollback_model, v1::RollbackModelRequest {}).await;
+pub(crate) async fn roll_back(
+    cluster: &ClusterClient,
+    request: v1::RollbackModelRequest,
+) -> Result<v1::ActivateModelResponse> {
+    let outcome = cluster.call_at_most_once(GrpcClient::rollback_model, request).await;
     if let Some(version) = outcome.as_ref().err().and_then(reloading_version) {
         // A repeated rollback would undo that of another operator, so the version is named.
-        return activate(cluster, version, false).await;
+        return activate(cluster, v1::ActivateModelRequest { version, force: false, if_live: request.if_live }).await;
     }
     let live = outcome?;
     wait_until_nodes_serve(cluster, live.version).await;

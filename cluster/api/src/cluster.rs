@@ -117,6 +117,10 @@ pub struct Member {
     /// The binary that the member last reported. Absent for a moment after a node has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build: Option<MemberBuild>,
+    /// Replicas that the node hosts in all collections, whichever the request names. A drain is complete at 0. Absent
+    /// for a coordinator, and for the key of a collection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_count: Option<u64>,
 }
 
 /// The binary that a member runs.
@@ -154,6 +158,7 @@ impl From<&metadata::ClusterMember> for Member {
             seconds_since_last_seen: None,
             state: (!member.query_addr.is_empty()).then_some(member.state),
             build: None,
+            replica_count: None,
         }
     }
 }

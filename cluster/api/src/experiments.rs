@@ -233,6 +233,12 @@ pub struct ExperimentArm {
     pub purchases: ArmMetric,
     pub revenue: ArmMetric,
     pub total_revenue: ArmMetric,
+    /// Changes with everything that a roll-out of the arm would copy, activate or replace. Send it as `if_fingerprint`.
+    #[serde(default)]
+    pub fingerprint: String,
+    /// Those of the arm's and the experiment's scenarios that were edited after the end. Empty after a roll-out.
+    #[serde(default)]
+    pub untested_scenarios: Vec<String>,
 }
 
 /// One metric of one arm.
@@ -321,12 +327,12 @@ pub struct ExperimentRef {
 }
 
 impl Experiment {
-    /// Reports an experiment with these counts. `live_version` is the version of the arms that have none of their own.
-    pub fn new(state: &ExperimentState, counts: Option<&ExperimentCounts>, live_version: Option<u64>) -> Experiment {
+    /// Reports an experiment of `collection` with these counts.
+    pub fn new(state: &ExperimentState, counts: Option<&ExperimentCounts>, collection: &CollectionState) -> Experiment {
         let definition = &state.definition;
         let results = ExperimentResults::new(state, counts);
         let arms: Vec<ExperimentArm> = (0..results.arms.len())
-            .map(|index| ExperimentArm::new(state, index, &results.arms[index], live_version))
+            .map(|index| ExperimentArm::new(state, index, &results.arms[index], collection))
             .collect();
 
         let mut history = state.history.clone();
@@ -482,7 +488,8 @@ impl ExperimentConclusion {
 }
 
 impl ExperimentArm {
-    fn new(state: &ExperimentState, index: usize, result: &ArmResult, live_version: Option<u64>) -> ExperimentArm {
+    fn new(state: &ExperimentState, index: usize, result: &ArmResult, collection: &CollectionState) -> ExperimentArm {
+        let live_version = collection.live.map(|live| live.version);
         let ArmDefinition { name, weight, scenario, model } = state.definition.arms[index].clone();
         let (version, schedule) = match model {
             ArmModel::Live => (None, None),
@@ -506,6 +513,8 @@ impl ExperimentArm {
             purchases: ArmMetric::new(result, ExperimentMetric::Purchases),
             revenue: ArmMetric::new(result, ExperimentMetric::Revenue),
             total_revenue: ArmMetric::new(result, ExperimentMetric::TotalRevenue),
+            fingerprint: collection.arm_fingerprint(state, index),
+            untested_scenarios: collection.untested_scenarios(state, index),
         }
     }
 

@@ -29,6 +29,9 @@ pub struct Model {
     /// Lifecycle stage.
     #[schema(value_type = external_schemas::ModelState)]
     pub state: ModelState,
+    /// True for the version that was live before, to which a rollback returns.
+    #[serde(default)]
+    pub is_rollback_target: bool,
     /// Id of the job that trained it.
     pub job: u64,
     /// Settings that it was trained with.
@@ -73,6 +76,7 @@ impl From<metadata::RegisteredModel> for Model {
         Model {
             version: model.version,
             state: model.state,
+            is_rollback_target: false,
             job: model.job,
             parts: model.parts.iter().map(Into::into).collect(),
             global: (&model.global).into(),
@@ -227,7 +231,7 @@ impl From<&metadata::ModelPart> for ModelPart {
 }
 
 /// The live version, after an activation or a rollback.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ActivateModelResponse {
     /// Live version.
     pub version: u64,
@@ -237,11 +241,14 @@ pub struct ActivateModelResponse {
     pub previous: Option<u64>,
     /// Only versions above this one are activated automatically.
     pub auto_activate_above: u64,
+    /// After a rollback: which automatic updates it pauses, and how to resume them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_reason: Option<String>,
 }
 
 impl From<metadata::ModelActivation> for ActivateModelResponse {
     fn from(activation: metadata::ModelActivation) -> ActivateModelResponse {
         let metadata::ModelActivation { version, epoch, previous, auto_activate_above } = activation;
-        ActivateModelResponse { version, epoch, previous, auto_activate_above }
+        ActivateModelResponse { version, epoch, previous, auto_activate_above, pause_reason: None }
     }
 }

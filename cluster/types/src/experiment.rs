@@ -1,13 +1,14 @@
 //! Experiments: their definitions, their state in the cluster metadata, and the enrollment of users (decision 0076).
 //!
 //! [`results`] has the counts and what follows from them, and [`outliers`] limits the influence of single users.
-//! [`traffic`] estimates how long an experiment will need.
+//! [`traffic`] estimates how long an experiment will need, and [`rollout`] checks the roll-out of an arm.
 
 pub mod outliers;
 pub mod results;
+pub mod rollout;
 pub mod traffic;
 
-use crate::codec::{FieldSince34, FieldSince35};
+use crate::codec::{FieldSince34, FieldSince35, FieldSince36};
 use crate::collection::CollectionState;
 use crate::error::{Error, Result};
 use crate::event;
@@ -19,6 +20,7 @@ use crate::rules::{check_range, validate_list};
 use crate::schedule::check_name;
 use crate::schema::MAX_TYPES;
 use results::{ArmCounts, ExperimentCounts, HistoryPoint};
+use rollout::RolloutCondition;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -262,6 +264,10 @@ pub struct ExperimentEnd {
     /// The index of the arm that was given to all users, at the end or later.
     #[serde(default, with = "FieldSince34::<3>")]
     pub rolled_out_arm: Option<usize>,
+    /// The experiment's scenarios that were edited between the end and a roll-out. If that was not recorded, it is
+    /// `None`, and the history of the scenarios tells.
+    #[serde(default, with = "FieldSince36::<4>")]
+    pub edited_scenarios: Option<BTreeSet<String>>,
 }
 
 /// The part of an arm that changes while its experiment runs.
@@ -339,7 +345,13 @@ pub enum ExperimentChange {
     StopArms { id: ExperimentId, arms: Vec<usize>, counts: ExperimentCounts, point: HistoryPoint, now_ms: i64 },
     /// Gives the scenario and the version of the arm with this index to all users, and ends the experiment. Repeating
     /// it changes nothing.
-    RollOut { id: ExperimentId, arm: usize, now_ms: i64 },
+    RollOut {
+        id: ExperimentId,
+        arm: usize,
+        now_ms: i64,
+        #[serde(with = "FieldSince36::<4>")]
+        condition: RolloutCondition,
+    },
 }
 
 /// The record that a user was shown a list of an experiment. It is stored in the user's shard.

@@ -3,6 +3,9 @@
 //! The planner, the status and the problem `model_outdated` all read [`CollectionState::model_update_status`], so they
 //! cannot disagree. Applying a command never depends on that function, so a release may change its rules.
 
+mod rollback_hold;
+
+use crate::codec::FieldSince36;
 use crate::collection::CollectionState;
 use crate::experiment::{ArmModel, ExperimentDefinition};
 use crate::import::ImportEntry;
@@ -37,6 +40,9 @@ pub struct ModelUpdateRecord {
     pub is_rolled_back: Option<bool>,
     /// The schedules that the arms of removed experiments followed.
     pub former_arm_schedules: BTreeSet<String>,
+    /// While a rollback holds, the versions of the jobs up to this one do not go live by themselves. Otherwise it is 0.
+    #[serde(with = "FieldSince36::<4>")]
+    pub last_held_job: u64,
 }
 
 /// What replaces a collection's live model.
@@ -106,6 +112,13 @@ impl CollectionState {
     ) -> Option<ModelUpdateStatus> {
         if cluster.format() < MODEL_UPDATES_FORMAT {
             return None;
+        }
+        if let Some(reason) = self.rollback_pause_reason() {
+            // The rollback also holds up the full run with which erased users leave a chain of incremental versions.
+            let full_run_due_ms = self.live_model().and_then(RegisteredModel::full_run_due_ms);
+            let is_outdated = accepted_events.is_some() && full_run_due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+            let mode = ModelUpdateMode::Paused;
+            return Some(ModelUpdateStatus { mode, reason: Some(reason), is_job_due: false, is_outdated });
         }
         let is_scheduled = self.schedules.values().any(|state| state.schedule.settings.activate);
         if !is_scheduled && let Some(reason) = self.pause_reason() {
@@ -194,11 +207,7 @@ impl CollectionState {
             return Some(format!("the versions of schedule {name} wait to be activated by hand"));
         }
         let live = self.live_model()?;
-        let version = live.version;
-        if live.settings.upload_id().is_some() {
-            return Some(format!("version {version} is an uploaded model"));
-        }
-        self.is_rolled_back().then(|| format!("the rollback to version {version} holds until a newer one goes live"))
+        live.settings.upload_id().map(|_| format!("version {} is an uploaded model", live.version))
     }
 
     /// Returns true if a schedule trains, or has trained, the versions of an experiment's arm.

@@ -267,9 +267,15 @@ impl RegisteredModel {
 }
 
 impl CollectionState {
-    /// Returns the reason why a version is not activated automatically, if there is one: a newer version is live, an
-    /// operator has chosen a version since, it would undo an import, or it loses to popularity or to the live version.
+    /// Returns the reason why a version is not activated automatically, if there is one: it fails the gate, or it would
+    /// undo a rollback.
     pub fn held_back_reason(&self, model: &RegisteredModel) -> Option<String> {
+        self.failed_gate_reason(model).or_else(|| self.rollback_hold_reason(model))
+    }
+
+    /// Returns the reason why a version fails the gate, if it does: a newer version is live, an operator has chosen a
+    /// version since, it would undo an import, or it loses to popularity or to the live version.
+    pub fn failed_gate_reason(&self, model: &RegisteredModel) -> Option<String> {
         if !model.activate || !has_never_been_live(model) {
             return None;
         }

@@ -6,6 +6,7 @@
 
 use crate::collection::CollectionState;
 use crate::error::{Error, ErrorKind};
+use crate::id::NodeId;
 use crate::metadata::{ClusterMetadata, ShardPlacement};
 use crate::shard::{Keyspace, LogPosition, ShardId, Slot, SlotRange};
 use serde::{Deserialize, Serialize};
@@ -229,6 +230,11 @@ impl ClusterMetadata {
     /// Returns the [`CollectionState::hosted_shards`] of all collections, including dropped ones.
     pub fn hosted_shards(&self) -> impl Iterator<Item = &ShardPlacement> {
         self.collections.iter().flat_map(|collection| collection.hosted_shards())
+    }
+
+    /// Returns the number of replicas of any kind that a node hosts, in all collections. A drain ends at 0.
+    pub fn replica_count_on(&self, node: NodeId) -> u64 {
+        self.hosted_shards().filter(|shard| shard.is_on_node(node)).count() as u64
     }
 
     /// Looks a shard up in its collection; see [`CollectionState::hosted_shard`].

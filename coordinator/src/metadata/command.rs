@@ -268,6 +268,8 @@ pub enum CoordinatorCommand {
     /// Queues the daily job, unless the live version or the newest job is no longer the one that the proposer saw. It
     /// replaces `QueueDailyJob` from format 35 on.
     QueueModelUpdate { settings: TrainSettings, live_version: Option<u64>, last_job: Option<u64>, now_ms: i64 },
+    /// Like `ActivateManually`, provided that version `if_live` is live, where 0 stands for none.
+    ActivateIfLive { version: u64, if_live: u64 },
 }
 
 impl CoordinatorCommand {

@@ -7,6 +7,7 @@ use docent_types::collection::CollectionState;
 use docent_types::metadata::{ModelState, RegisteredModel, TrainingJob};
 use docent_types::model_updates::{MODEL_UPDATES_FORMAT, is_in_future};
 use docent_types::training::TrainSettings;
+use docent_types::upgrade::Feature;
 
 /// The time after which another full run is queued if the last one did not replace the live version.
 const FULL_RUN_RETRY_MS: i64 = 3_600_000;
@@ -85,6 +86,9 @@ impl CollectionEditor<'_> {
         let Some(live) = expired_live_version(&self.collection, self.cluster.format(), now_ms) else {
             return Err(conflict("no full run is due"));
         };
+        if self.cluster.supports(Feature::LastingRollbacks) && self.collection.is_rolled_back() {
+            return Err(conflict("a full run would undo the rollback"));
+        }
         let settings = retraining_settings(live);
         let reason = format!(
             "the cluster queued it because live version {} goes back to a full run that is older than \
@@ -142,7 +146,7 @@ pub(crate) fn expired_live_version(collection: &CollectionState, format: u8, now
         is_full_run && can_go_live && (!job.state.is_finished() || is_recent)
     };
     let is_being_replaced =
-        collection.version_going_live().is_some() || collection.jobs.values().any(is_current_full_run);
+        collection.versions_past_gate().next().is_some() || collection.jobs.values().any(is_current_full_run);
     (!is_being_replaced && can_queue_job(collection)).then_some(live)
 }
 

@@ -70,7 +70,11 @@ impl CollectionEditor<'_> {
             CoordinatorCommand::RejectVersion { node, version, error } => self.reject_version(node, version, error),
             CoordinatorCommand::Stage(version) => self.stage(version),
             CoordinatorCommand::FailModel { version, error } => self.fail_model(version, error),
-            CoordinatorCommand::AutoActivate(version) => self.activate(version),
+            CoordinatorCommand::AutoActivate(version) => self.activate_automatically(version),
+            CoordinatorCommand::ActivateIfLive { version, if_live } => {
+                self.collection.check_live_version(if_live)?;
+                self.activate_manually(version)
+            }
             CoordinatorCommand::ActivateManually(version) => self.activate_manually(version),
             CoordinatorCommand::ChangeExperiment(change) => self.change_experiment(change),
             CoordinatorCommand::Rollback => self.rollback(),

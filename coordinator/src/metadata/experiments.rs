@@ -6,12 +6,14 @@ use super::models::model_state_name;
 use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_bootstrapped, not_found};
 use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::experiment::results::{ExperimentCounts, HistoryPoint, push_history_point};
+use docent_types::experiment::rollout::RolloutCondition;
 use docent_types::experiment::{
     ArmDefinition, ArmModel, ArmState, ArmStop, CONTROL_ARM, ExperimentChange, ExperimentDefinition, ExperimentEnd,
     ExperimentId, ExperimentState, MAX_EXPERIMENTS, MAX_RUNNING_EXPERIMENTS,
 };
 use docent_types::rules::ScenarioEdit;
 use docent_types::schedule::TrainingSchedule;
+use docent_types::upgrade::Feature;
 use docent_types::{Error, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,7 +33,7 @@ impl CollectionEditor<'_> {
                 self.end_experiment(experiment.id, now_ms, "it was ended on request".to_owned());
                 CHANGED
             }
-            ExperimentChange::RollOut { id, arm, now_ms } => self.roll_out_arm(id, arm, now_ms),
+            ExperimentChange::RollOut { id, arm, now_ms, condition } => self.roll_out_arm(id, arm, &condition, now_ms),
             ExperimentChange::Remove { name } => {
                 if self.experiment(&name)?.is_running() {
                     return Err(conflict(format!("experiment {name} is running; end it first")));
@@ -93,7 +95,7 @@ impl CollectionEditor<'_> {
     }
 
     /// Gives all users what an arm got. If a step fails, the editor discards the earlier ones.
-    fn roll_out_arm(&mut self, id: ExperimentId, arm: usize, now_ms: i64) -> ApplyResult {
+    fn roll_out_arm(&mut self, id: ExperimentId, arm: usize, condition: &RolloutCondition, now_ms: i64) -> ApplyResult {
         let collection = self.collection.clone();
         let experiment =
             collection.experiment_by_id(id).ok_or_else(|| not_found("the experiment was removed".to_owned()))?;
@@ -104,6 +106,9 @@ impl CollectionEditor<'_> {
             Some(earlier) if earlier == arm => return UNCHANGED,
             Some(_) => return Err(conflict(format!("another arm of experiment {name} was rolled out already"))),
             None => {}
+        }
+        if self.cluster.supports(Feature::ActionPreconditions) {
+            collection.check_rollout(experiment, arm, condition)?;
         }
 
         // The version goes live before the end, after which it may no longer count as loaded.
@@ -231,7 +236,8 @@ impl CollectionEditor<'_> {
 
     fn can_serve_arm(&self, version: u64) -> bool {
         let Some(model) = self.collection.models.get(&version) else { return false };
-        let is_held_back = model.below_baseline_reason().is_some() || self.collection.held_back_reason(model).is_some();
+        let is_held_back =
+            model.below_baseline_reason().is_some() || self.collection.failed_gate_reason(model).is_some();
         self.collection.is_version_loaded(self.cluster, version) && !is_held_back
     }
 
@@ -279,18 +285,28 @@ impl CollectionEditor<'_> {
         }
     }
 
-    /// Notes the edit of a scenario in the running experiments that use it, so that their results can say so.
+    /// Notes the edit of a scenario in the experiments that use it, so that results and roll-outs can say so.
     pub(super) fn record_scenario_edit(&mut self, name: &str) {
         for experiment in self.running_experiments_mut() {
             if experiment.definition.uses_scenario(name) {
                 experiment.changed_scenarios.insert(name.to_owned());
             }
         }
+        for experiment in self.collection_mut().experiments.values_mut() {
+            if experiment.definition.uses_scenario(name)
+                && experiment.rolled_out_arm().is_none()
+                && let Some(end) = &mut Arc::make_mut(experiment).end
+                && let Some(edited) = &mut end.edited_scenarios
+            {
+                edited.insert(name.to_owned());
+            }
+        }
     }
 
     fn end_experiment(&mut self, id: ExperimentId, ended_ms: i64, reason: String) {
+        let edited_scenarios = self.cluster.supports(Feature::ActionPreconditions).then(BTreeSet::new);
         if let Some(experiment) = self.experiment_mut(id) {
-            experiment.end = Some(ExperimentEnd { ended_ms, reason, rolled_out_arm: None });
+            experiment.end = Some(ExperimentEnd { ended_ms, reason, rolled_out_arm: None, edited_scenarios });
         }
         self.advance_activation_epoch();
     }
@@ -399,4 +415,87 @@ pub(super) fn check_schedule_stays_apart(definition: &ExperimentDefinition, sche
 
 fn in_use_error(kind: &str, name: &str, experiment: &ExperimentState) -> Error {
     conflict(format!("experiment {} uses {kind} {name}; end the experiment first", experiment.definition.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::CoordinatorCommand;
+    use crate::metadata::property_tests::MetadataFixture;
+    use crate::planner::tests::start_experiment;
+    use docent_types::ErrorKind;
+    use docent_types::rules::BusinessRules;
+
+    fn set_length(log: &mut MetadataFixture, scenario: &str, n: u32, now_ms: i64) {
+        let rules = BusinessRules { n: Some(n), ..BusinessRules::default() };
+        let edit = ScenarioEdit { changes: [(scenario.to_owned(), Some(rules))].into(), if_revision: None };
+        log.expect_ok(CoordinatorCommand::EditScenarios { edit, now_ms });
+    }
+
+    /// Starts an experiment on the scenario `row`, whose second arm has the scenario `short`.
+    fn running_experiment(format: u8) -> MetadataFixture {
+        let mut log = MetadataFixture::with_nodes(1);
+        log.expect_ok(CoordinatorCommand::InitializeFormat(format));
+        set_length(&mut log, "row", 10, 0);
+        set_length(&mut log, "short", 3, 0);
+        let mut start = start_experiment(ArmModel::Live);
+        if let CoordinatorCommand::ChangeExperiment(ExperimentChange::Start { definition, .. }) = &mut start {
+            definition.scenario = Some("row".to_owned());
+            definition.arms[1].scenario = Some("short".to_owned());
+        }
+        log.expect_ok(start);
+        log
+    }
+
+    fn end(log: &mut MetadataFixture) {
+        log.expect_ok(CoordinatorCommand::ChangeExperiment(ExperimentChange::End { name: "test".into(), now_ms: 5 }));
+    }
+
+    fn roll_out(log: &mut MetadataFixture, condition: RolloutCondition) -> Option<ErrorKind> {
+        let change =
+            ExperimentChange::RollOut { id: log.collection().last_experiment_id, arm: 1, now_ms: 9, condition };
+        log.apply(CoordinatorCommand::ChangeExperiment(change)).err().map(|error| error.kind)
+    }
+
+    fn as_read_now(log: &MetadataFixture) -> RolloutCondition {
+        let fingerprint = log.collection().arm_fingerprint(&log.collection().experiments["test"], 1);
+        RolloutCondition { if_fingerprint: Some(fingerprint), is_forced: false }
+    }
+
+    #[test]
+    fn rules_that_were_edited_after_the_end_are_rolled_out_only_by_force() {
+        for scenario in ["short", "row"] {
+            let mut log = running_experiment(Feature::ActionPreconditions.format());
+            end(&mut log);
+            set_length(&mut log, scenario, 7, 0);
+            assert_eq!(roll_out(&mut log, RolloutCondition::default()), Some(ErrorKind::Conflict));
+            assert_eq!(roll_out(&mut log, RolloutCondition { if_fingerprint: None, is_forced: true }), None);
+            assert_eq!(roll_out(&mut log, RolloutCondition::default()), None, "a repetition changes nothing");
+        }
+    }
+
+    #[test]
+    fn a_roll_out_is_refused_if_a_scenario_has_changed_since_the_arm_was_read() {
+        let mut log = running_experiment(Feature::ActionPreconditions.format());
+        for scenario in ["short", "row"] {
+            let condition = as_read_now(&log);
+            set_length(&mut log, scenario, 7, 0);
+            assert_eq!(roll_out(&mut log, condition), Some(ErrorKind::Conflict));
+        }
+        let condition = as_read_now(&log);
+        end(&mut log);
+        assert_eq!(roll_out(&mut log, condition), None);
+    }
+
+    #[test]
+    fn before_the_upgrade_is_finalized_the_history_names_untested_scenarios() {
+        let mut log = running_experiment(Feature::ActionPreconditions.format() - 1);
+        set_length(&mut log, "row", 8, 4);
+        end(&mut log);
+        set_length(&mut log, "short", 7, 6);
+        let experiment = log.collection().experiments["test"].clone();
+        assert_eq!(experiment.end.as_ref().unwrap().edited_scenarios, None);
+        assert_eq!(log.collection().untested_scenarios(&experiment, 1), ["short"]);
+        assert_eq!(roll_out(&mut log, RolloutCondition::default()), None, "older binaries apply the same entry");
+    }
 }

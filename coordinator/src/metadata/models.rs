@@ -10,6 +10,7 @@ use docent_proto::internal::coordinator::TrainedModel;
 use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{JobState, ModelActivation, ModelState, RegisteredModel, reloading_error};
+use docent_types::upgrade::Feature;
 use docent_types::{Error, NodeId, ShardId};
 use std::collections::BTreeSet;
 
@@ -174,7 +175,20 @@ impl CollectionEditor<'_> {
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
-    pub(super) fn activate(&mut self, version: u64) -> ApplyResult {
+    /// Makes a version live because its job asked for that, unless an operator has chosen one since this was planned.
+    pub(super) fn activate_automatically(&mut self, version: u64) -> ApplyResult {
+        if self.cluster.supports(Feature::LastingRollbacks) {
+            let model = self.model(version)?;
+            let is_overruled = model.state != ModelState::Live
+                && self.collection.live.is_some_and(|live| live.auto_activate_above >= version);
+            if is_overruled || self.collection.rollback_hold_reason(model).is_some() {
+                return Err(conflict(format!("version {version} would replace the one that an operator has chosen")));
+            }
+        }
+        self.activate(version)
+    }
+
+    fn activate(&mut self, version: u64) -> ApplyResult {
         if self.collection.is_unloaded_rollback_target(self.cluster, version) {
             return Err(reloading_error(version));
         }
@@ -232,14 +246,8 @@ impl CollectionEditor<'_> {
     }
 
     pub(super) fn rollback(&mut self) -> ApplyResult {
-        let live = self.collection.live.ok_or_else(|| conflict("no version is live; there is nothing to roll back"))?;
-        let previous = live.previous.ok_or_else(|| {
-            conflict(format!(
-                "version {} is the first that was live; there is none before it to roll back to",
-                live.version
-            ))
-        })?;
-        self.activate_manually(previous)
+        let target = self.collection.rollback_target()?;
+        self.activate_manually(target)
     }
 
     fn make_live(&mut self, version: u64) -> CommandEffect {

@@ -102,7 +102,7 @@ impl CollectionEditor<'_> {
         {
             let ended_ms = experiment.counts.as_ref().map_or(experiment.started_ms, |counts| counts.counted_at_ms);
             let reason = format!("it could not continue after a restore: {}", error.message);
-            experiment.end = Some(ExperimentEnd { ended_ms, reason, rolled_out_arm: None });
+            experiment.end = Some(ExperimentEnd { ended_ms, reason, rolled_out_arm: None, edited_scenarios: None });
         }
         self.collection_mut().experiments.insert(experiment.definition.name.clone(), Arc::new(experiment));
         self.advance_activation_epoch();

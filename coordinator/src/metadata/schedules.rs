@@ -11,6 +11,7 @@ use docent_types::experiment::ExperimentDefinition;
 use docent_types::model_updates::MODEL_UPDATES_FORMAT;
 use docent_types::schedule::{MAX_SCHEDULES, ScheduleState, TrainingSchedule};
 use docent_types::training::TrainSettings;
+use docent_types::upgrade::Feature;
 
 impl CollectionEditor<'_> {
     /// Creates or replaces a schedule. A replaced schedule keeps counting time and events from its last job.
@@ -44,7 +45,9 @@ impl CollectionEditor<'_> {
         }
         self.check_schedule_is_unused(name)?;
         self.bookkeeping.version_schedules.retain(|_, schedule| schedule != name);
-        self.collection_mut().schedules.remove(name);
+        let removed = self.collection_mut().schedules.remove(name);
+        // Without the schedule, its last job would look like one that an operator has started.
+        self.hold_jobs_after_rollback(removed.and_then(|schedule| schedule.last_job));
         self.collection_mut().model_updates.former_arm_schedules.remove(name);
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
@@ -92,6 +95,19 @@ impl CollectionEditor<'_> {
     pub(super) fn set_rolled_back(&mut self, is_rolled_back: bool) {
         if self.cluster.format() >= MODEL_UPDATES_FORMAT {
             self.collection_mut().model_updates.is_rolled_back = Some(is_rolled_back);
+        }
+        self.collection_mut().model_updates.last_held_job = 0;
+        self.hold_jobs_after_rollback(Some(self.last_job_id));
+    }
+
+    /// If a rollback holds, keeps the versions of the jobs up to `last_job` from going live by themselves.
+    pub(super) fn hold_jobs_after_rollback(&mut self, last_job: Option<u64>) {
+        if let Some(job) = last_job
+            && self.cluster.supports(Feature::LastingRollbacks)
+            && self.collection.is_rolled_back()
+        {
+            let record = &mut self.collection_mut().model_updates;
+            record.last_held_job = record.last_held_job.max(job);
         }
     }
 

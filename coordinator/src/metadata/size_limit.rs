@@ -77,6 +77,7 @@ impl CoordinatorCommand {
             | Self::FailModel { .. }
             | Self::AutoActivate(_)
             | Self::ActivateManually(_)
+            | Self::ActivateIfLive { .. }
             | Self::Rollback
             | Self::RetireOldVersions { .. }
             | Self::RetireSupersededVersions

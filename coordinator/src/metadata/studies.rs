@@ -39,7 +39,8 @@ impl CollectionEditor<'_> {
         {
             self.cancel_job(job)?;
         }
-        self.collection_mut().studies.remove(name);
+        let removed = self.collection_mut().studies.remove(name);
+        self.hold_jobs_after_rollback(removed.and_then(|study| study.best_job));
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 

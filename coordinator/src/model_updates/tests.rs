@@ -10,7 +10,8 @@ use docent_types::import::ImportEntry;
 use docent_types::model_updates::{MODEL_UPDATES_FORMAT, ModelUpdateMode};
 use docent_types::schedule::{ACCEPTED_EVENTS_METRIC, TrainingSchedule};
 use docent_types::training::TrainSettings;
-use docent_types::{ClusterId, Keyspace, NodeId};
+use docent_types::upgrade::Feature;
+use docent_types::{ClusterId, ErrorKind, Keyspace, NodeId};
 
 const HOUR_MS: i64 = 3_600_000;
 const YEAR: i64 = 365 * 24;
@@ -98,6 +99,33 @@ impl ModelUpdateFixture {
         assert_eq!(self.log.collection().live_model().unwrap().created_ms, hour * HOUR_MS);
     }
 
+    fn live_version(&self) -> u64 {
+        self.log.collection().live.unwrap().version
+    }
+
+    /// Queues the next job of the schedule `often`, which is created if need be.
+    fn queue_scheduled_job(&mut self) {
+        let name = "often".to_owned();
+        let settings = TrainSettings::default();
+        let schedule = TrainingSchedule { name: name.clone(), settings, every_ms: Some(1_000), after_events: None };
+        self.log.expect_ok(CoordinatorCommand::SetSchedule { schedule, now_ms: 0 });
+        let run = self.log.collection().schedules[&name].runs + 1;
+        self.log.expect_ok(CoordinatorCommand::QueueScheduledJob { name, run, now_ms: 0, events: None });
+    }
+
+    fn run_scheduled_job(&mut self) {
+        self.queue_scheduled_job();
+        self.finish_job(0);
+    }
+
+    /// Version 2 is live, and version 1 was before.
+    fn with_two_versions(format: u8) -> ModelUpdateFixture {
+        let mut fixture = ModelUpdateFixture::with_format(format);
+        fixture.train(true, 0);
+        fixture.run_scheduled_job();
+        fixture
+    }
+
     fn record_import(&mut self, hour: i64, is_finished: bool) {
         let started_ms = hour * HOUR_MS;
         let finished_ms = is_finished.then_some(started_ms);
@@ -153,6 +181,7 @@ fn updates_go_on_during_an_experiment_and_after_the_roll_out_of_an_older_version
             id,
             arm: 1,
             now_ms: 0,
+            condition: Default::default(),
         }));
         fixture.event_count += 1;
         fixture.expect_update(48);
@@ -259,4 +288,64 @@ fn the_former_rules_hold_until_the_upgrade_is_finalized() {
     assert!(fixture.plan(24));
     assert!(!fixture.log.collection().jobs[&2].settings.activate);
     assert_eq!(fixture.log.collection().model_updates, Default::default());
+}
+
+#[test]
+fn a_schedule_waits_after_a_rollback_until_an_operator_activates_or_trains() {
+    for format in [MODEL_UPDATES_FORMAT, Feature::LastingRollbacks.format()] {
+        let mut fixture = ModelUpdateFixture::with_two_versions(format);
+        fixture.log.expect_ok(CoordinatorCommand::Rollback);
+        fixture.run_scheduled_job();
+        fixture.run_scheduled_job();
+        assert_eq!((fixture.live_version(), fixture.mode()), (1, ModelUpdateMode::Paused));
+        assert!(fixture.log.collection().rollback_pause_reason().unwrap().contains("schedule often"));
+        assert_eq!(fixture.log.collection().model_updates.last_held_job == 0, format == MODEL_UPDATES_FORMAT);
+
+        fixture.log.expect_ok(CoordinatorCommand::ActivateManually(4));
+        fixture.run_scheduled_job();
+        assert_eq!((fixture.live_version(), fixture.mode()), (5, ModelUpdateMode::Scheduled));
+
+        fixture.log.expect_ok(CoordinatorCommand::Rollback);
+        fixture.train(true, 0);
+        assert_eq!((fixture.live_version(), fixture.mode()), (6, ModelUpdateMode::Scheduled));
+    }
+}
+
+#[test]
+fn no_job_that_was_under_way_undoes_a_rollback_unannounced() {
+    let queue_job = CoordinatorCommand::QueueJob { settings: TrainSettings::default(), now_ms: 0 };
+    let mut fixture = ModelUpdateFixture::with_two_versions(Feature::LastingRollbacks.format());
+    fixture.log.expect_ok(queue_job.clone());
+    fixture.log.expect_ok(CoordinatorCommand::Rollback);
+    fixture.finish_job(0);
+    fixture.queue_scheduled_job();
+    fixture.log.expect_ok(CoordinatorCommand::RemoveSchedule("often".to_owned()));
+    fixture.finish_job(0);
+    for version in [3, 4] {
+        assert_eq!(fixture.log.apply(CoordinatorCommand::AutoActivate(version)).unwrap_err().kind, ErrorKind::Conflict);
+    }
+    assert_eq!(fixture.live_version(), 1);
+
+    let mut upgrading = ModelUpdateFixture::with_two_versions(MODEL_UPDATES_FORMAT);
+    upgrading.log.expect_ok(queue_job);
+    upgrading.log.expect_ok(CoordinatorCommand::Rollback);
+    assert!(upgrading.log.collection().rollback_pause_reason().unwrap().contains("job 3 will go live"));
+}
+
+#[test]
+fn an_activation_that_was_planned_before_a_rollback_is_refused_after_it() {
+    let mut fixture = ModelUpdateFixture::with_two_versions(Feature::LastingRollbacks.format());
+    let version = fixture.log.train(TrainSettings::default());
+    fixture.log.expect_ok(CoordinatorCommand::Stage(version));
+    fixture.log.expect_ok(CoordinatorCommand::Rollback);
+    assert_eq!(fixture.log.apply(CoordinatorCommand::AutoActivate(version)).unwrap_err().kind, ErrorKind::Conflict);
+}
+
+#[test]
+fn of_two_rollbacks_from_the_same_version_the_second_is_refused() {
+    let mut fixture = ModelUpdateFixture::with_two_versions(Feature::ActionPreconditions.format());
+    let rollback = CoordinatorCommand::ActivateIfLive { version: 1, if_live: 2 };
+    fixture.log.expect_ok(rollback.clone());
+    assert_eq!(fixture.log.apply(rollback).unwrap_err().kind, ErrorKind::Conflict);
+    assert_eq!((fixture.live_version(), fixture.mode()), (1, ModelUpdateMode::Paused));
 }

@@ -206,6 +206,16 @@ fn a_dead_node_is_repaired_after_the_delay_and_its_deletions_stay_pending() {
 }
 
 #[test]
+fn a_removal_warns_until_a_node_can_take_the_replicas() {
+    let mut fixture = MovesFixture::placed(3);
+    let dead = NodeId(103);
+    fixture.kill_node(dead);
+    assert!(no_spare_node_warning(&fixture.metadata(), dead).unwrap().contains("add a node first"));
+    fixture.join();
+    assert_eq!(no_spare_node_warning(&fixture.metadata(), dead), None);
+}
+
+#[test]
 fn a_lost_replica_is_rebuilt_under_a_new_id() {
     let mut fixture = MovesFixture::placed(3);
     let shard = fixture.metadata().shards().next().unwrap().clone();

@@ -308,6 +308,7 @@ fn is_idempotent(request: &CoordinatorRequest) -> bool {
     match request {
         CoordinatorRequest::StartTraining(_)
         | CoordinatorRequest::Rollback
+        | CoordinatorRequest::ActivateIfLive { .. }
         | CoordinatorRequest::ChangePlacement { change: PlacementChange::Split(_), is_dry_run: false }
         | CoordinatorRequest::RemoveSchedule(_)
         | CoordinatorRequest::RemoveStudy(_) => false,

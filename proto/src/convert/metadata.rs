@@ -4,8 +4,8 @@ use super::keyspace_name;
 use crate::v1;
 use crate::v1::setting_value::Kind;
 use docent_types::metadata::{
-    ClusterMember, JobProgress, JobState, ModelActivation, ModelPart, ModelState, ProgressSample, RegisteredModel,
-    ShardPlacement, TrainingJob,
+    ClusterMember, JobProgress, JobState, ModelPart, ModelState, ProgressSample, RegisteredModel, ShardPlacement,
+    TrainingJob,
 };
 use docent_types::model_import::ModelImport;
 use docent_types::placement::{PlacementChange, PlannedMove};
@@ -25,6 +25,7 @@ impl From<&ClusterMember> for v1::Member {
             is_alive: member.is_alive,
             seconds_since_last_seen: None,
             build: None,
+            replica_count: None,
             state: if member.query_addr.is_empty() { String::new() } else { member.state.name().to_owned() },
         }
     }
@@ -172,13 +173,8 @@ impl From<&RegisteredModel> for v1::Model {
             // A caller that has the cluster metadata fills this in.
             held_back: String::new(),
             comparison: String::new(),
+            is_rollback_target: false,
         }
-    }
-}
-
-impl From<ModelActivation> for v1::ActivateModelResponse {
-    fn from(activation: ModelActivation) -> v1::ActivateModelResponse {
-        v1::ActivateModelResponse { version: activation.version, epoch: activation.epoch }
     }
 }
 

@@ -139,6 +139,11 @@ pub enum CoordinatorRequest {
     EditScenarios(ScenarioEdit),
     /// Records the report of a connector, or retires it. The sender checks that the cluster has format 35.
     UpdateConnector(ConnectorUpdate),
+    /// Like `Activate`, provided that version `if_live` is live. The sender checks that the cluster has format 36.
+    ActivateIfLive {
+        version: u64,
+        if_live: u64,
+    },
 }
 
 impl CoordinatorRequest {

@@ -31,6 +31,12 @@ pub enum ExperimentsCommand {
         /// Roll out this arm, whatever the verdict is
         #[arg(long)]
         arm: Option<String>,
+        /// Refuse unless the arm still has this fingerprint, from `docent experiments show NAME --output json`
+        #[arg(long, value_name = "FINGERPRINT")]
+        if_fingerprint: Option<String>,
+        /// Roll the arm out even if its scenarios were edited after the experiment ended
+        #[arg(long)]
+        force: bool,
     },
     /// Delete an ended experiment with its results
     Remove {
@@ -144,8 +150,9 @@ pub async fn run(flags: &GlobalFlags, command: ExperimentsCommand) -> Result<()>
         ExperimentsCommand::Show { name } => {
             cluster.call_idempotent(GrpcClient::get_experiment, v1::GetExperimentRequest { name }).await?
         }
-        ExperimentsCommand::RollOut { name, arm } => {
-            cluster.call_idempotent(GrpcClient::roll_out_experiment, v1::RollOutExperimentRequest { name, arm }).await?
+        ExperimentsCommand::RollOut { name, arm, if_fingerprint, force } => {
+            let request = v1::RollOutExperimentRequest { name, arm, if_fingerprint, force };
+            cluster.call_idempotent(GrpcClient::roll_out_experiment, request).await?
         }
         ExperimentsCommand::End { name } => {
             cluster.call_idempotent(GrpcClient::end_experiment, v1::EndExperimentRequest { name }).await?

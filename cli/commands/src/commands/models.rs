@@ -24,9 +24,19 @@ pub enum ModelsCommand {
         /// Activate the version even if it is worse than the live one
         #[arg(long)]
         force: bool,
+        /// Refuse unless this version is live; 0 stands for none
+        #[arg(long, value_name = "VERSION")]
+        if_live: Option<u64>,
     },
-    /// Reactivate the previous live version
-    Rollback,
+    /// Reactivate the previous live version. Automatic updates pause until you train or activate a newer one
+    Rollback {
+        /// Refuse unless this version is live
+        #[arg(long, value_name = "VERSION")]
+        if_live: Option<u64>,
+        /// Refuse unless this is the version that was live before
+        #[arg(long, value_name = "VERSION")]
+        to: Option<u64>,
+    },
     /// Make a version of item vectors that were trained elsewhere
     ImportVectors(Box<import::ImportVectorsArgs>),
     /// Make a version with a ranker from LightGBM or XGBoost
@@ -38,14 +48,16 @@ pub async fn run(flags: &GlobalFlags, command: &ModelsCommand) -> Result<()> {
     let cluster = flags.cluster_client()?;
     match command {
         ModelsCommand::List => list_models(flags, &cluster).await?,
-        ModelsCommand::Activate { version, force } => {
-            let live = model_versions::activate(&cluster, *version, *force).await?;
+        ModelsCommand::Activate { version, force, if_live } => {
+            let request = v1::ActivateModelRequest { version: *version, force: *force, if_live: *if_live };
+            let live = model_versions::activate(&cluster, request).await?;
             print_live_version(flags, &live);
         }
         ModelsCommand::ImportVectors(args) => import::import_vectors(flags, &cluster, args).await?,
         ModelsCommand::ImportRanker(args) => import::import_ranker(flags, &cluster, args).await?,
-        ModelsCommand::Rollback => {
-            let live = model_versions::roll_back(&cluster).await?;
+        ModelsCommand::Rollback { if_live, to } => {
+            let request = v1::RollbackModelRequest { if_live: *if_live, to: *to };
+            let live = model_versions::roll_back(&cluster, request).await?;
             print_live_version(flags, &live);
         }
     }
@@ -54,9 +66,12 @@ pub async fn run(flags: &GlobalFlags, command: &ModelsCommand) -> Result<()> {
 
 fn print_live_version(flags: &GlobalFlags, live: &v1::ActivateModelResponse) {
     if flags.is_json() {
-        output::print_json(&json!({ "version": live.version, "epoch": live.epoch }));
+        output::print_json(&json!({ "version": live.version, "epoch": live.epoch, "pause_reason": live.pause_reason }));
     } else {
         output::print_line(format!("version {} is live (epoch {})", live.version, live.epoch));
+    }
+    if let Some(reason) = &live.pause_reason {
+        output::print_note(format!("automatic updates are paused: {reason}"));
     }
 }
 

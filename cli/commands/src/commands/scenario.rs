@@ -19,11 +19,17 @@ pub enum ScenarioCommand {
     Apply {
         #[arg(help = file_help())]
         file: PathBuf,
+        /// Refuse unless each scenario that would change has this revision; 0 means that it must not exist
+        #[arg(long, value_name = "REVISION")]
+        if_revision: Option<u64>,
     },
     /// Remove a scenario; queries that name it fail from then on
     Remove {
         /// The scenario's name
         name: String,
+        /// Refuse unless the scenario has this revision
+        #[arg(long, value_name = "REVISION")]
+        if_revision: Option<u64>,
     },
 }
 
@@ -44,9 +50,10 @@ pub async fn run(flags: &GlobalFlags, command: &ScenarioCommand) -> Result<()> {
             let text = if current.is_empty() { "# no scenarios yet".to_owned() } else { scenarios::to_toml(&current)? };
             print_result(flags, &current, &text);
         }
-        ScenarioCommand::Apply { file } => {
+        ScenarioCommand::Apply { file, if_revision } => {
             let file_text = crate::settings_file::read(file)?;
-            let request = scenarios::parse(file, &file_text)?;
+            let request =
+                v1::ChangeScenariosRequest { if_revision: *if_revision, ..scenarios::parse(file, &file_text)? };
             if request.set.is_empty() {
                 return Err(CliError::usage(format!("{} has no scenario", file.display())));
             }
@@ -59,8 +66,12 @@ pub async fn run(flags: &GlobalFlags, command: &ScenarioCommand) -> Result<()> {
             }
             print_result(flags, &current, &text);
         }
-        ScenarioCommand::Remove { name } => {
-            let request = v1::ChangeScenariosRequest { remove: vec![name.clone()], ..Default::default() };
+        ScenarioCommand::Remove { name, if_revision } => {
+            let request = v1::ChangeScenariosRequest {
+                remove: vec![name.clone()],
+                if_revision: *if_revision,
+                ..Default::default()
+            };
             let current = scenarios::change(&cluster, &request).await?;
             print_result(flags, &current, &format!("scenario {name} is removed"));
         }

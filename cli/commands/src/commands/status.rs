@@ -153,7 +153,9 @@ fn print_status(state: &v1::Cluster, connectors: &[ConnectorStatus]) {
 pub fn print_members(state: &v1::Cluster) {
     let mut rows: Vec<_> = state.coordinators.iter().map(|member| member_row("coordinator", member)).collect();
     for node in &state.nodes {
-        let replica_count = state.shards.iter().filter(|shard| shard.nodes.contains(&node.id)).count();
+        let listed_count = state.shards.iter().filter(|shard| shard.nodes.contains(&node.id)).count() as u64;
+        // A node that is being emptied must not look empty while other collections have replicas on it.
+        let replica_count = node.replica_count.filter(|_| node.state != "active").unwrap_or(listed_count);
         let leader_count = state.shards.iter().filter(|shard| shard.leader == node.id).count();
         let mut row = member_row("node", node);
         row.extend([replica_count.to_string(), leader_count.to_string()]);

@@ -79,7 +79,7 @@ pub(crate) async fn follow_job(
                 model.state, model.held_back
             )));
         }
-        model_versions::activate(cluster, version, true).await?;
+        model_versions::activate(cluster, v1::ActivateModelRequest { version, force: true, if_live: None }).await?;
         model = v1::Model { state: "live".to_owned(), held_back: String::new(), ..model };
     }
     if flags.is_json() {

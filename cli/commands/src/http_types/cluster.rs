@@ -79,6 +79,7 @@ fn member(member: &v1::Member) -> Result<Member> {
         seconds_since_last_seen: member.seconds_since_last_seen,
         state,
         build: member.build.as_ref().map(member_build),
+        replica_count: member.replica_count,
     })
 }
 

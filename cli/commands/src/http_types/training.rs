@@ -47,6 +47,7 @@ pub fn model(model: &v1::Model) -> Result<Model> {
     Ok(Model {
         version: model.version,
         state: parse_variant(&model.state)?,
+        is_rollback_target: model.is_rollback_target,
         job: model.job,
         settings: settings_from_proto(model.settings.as_ref()),
         quality: ModelQuality::from_metrics(&model.metrics, model_summary::is_incremental(model)),

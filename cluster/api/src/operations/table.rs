@@ -1001,9 +1001,10 @@ operations! {
             ActivateModel: post("/v1/models/{version}:activate", "activate_model")
                 .summary("Make a version live")
                 .query::<bool>("force", "Activate the version even if it is worse than the live one. Default: false")
+                .query::<u64>("if_live", "Refuse the request unless this version is live. 0 stands for none")
                 .returns::<ActivateModelResponse>("The version is live on all nodes")
                 .error(NotFound, NO_SUCH_VERSION)
-                .error(Conflict, "The version is not staged yet, or is worse than the live one"),
+                .error(Conflict, "The version is not staged yet or is worse than the live one, or `if_live` differs"),
         }
         /// Makes the previously live version live again.
         RollbackModel {
@@ -1012,8 +1013,14 @@ operations! {
             rpcs: ["RollbackModel"],
             RollbackModel: post("/v1/models:rollback", "roll_back_model")
                 .summary("Roll back to the previous live version")
+                .description(
+                    "No schedule, daily job or job that was already running replaces that version. Automatic updates \
+                     resume when you train a model that goes live, or activate a newer version."
+                )
+                .query::<u64>("if_live", "Refuse the request unless this version is live")
+                .query::<u64>("to", "Refuse the request unless this is the version that was live before")
                 .returns::<ActivateModelResponse>("The previous version is live on all nodes")
-                .error(Conflict, "There is no previous version, or the nodes are reloading it"),
+                .error(Conflict, "There is no previous version, the nodes are reloading it, or a named one differs"),
         }
         /// Opens an upload of item vectors or of a ranker.
         StartModelUpload {
@@ -1126,9 +1133,11 @@ operations! {
                      experiment ends. Repeating the request changes nothing."
                 )
                 .query::<String>("arm", "Name of the arm, whatever the verdict is. Default: the winner")
+                .query::<String>("if_fingerprint", "Refuse the request unless the arm still has this `fingerprint`")
+                .query::<bool>("force", "Roll the arm out even if it has `untested_scenarios`. Default: false")
                 .returns::<Experiment>("The arm is rolled out")
                 .error(NotFound, "There is no such experiment, arm, scenario or version")
-                .error(Conflict, "There is no winner, another arm was rolled out, or this one cannot be"),
+                .error(Conflict, "There is no winner, another arm was rolled out, or this one has changed or cannot be"),
         }
         /// Deletes an ended experiment with its results.
         RemoveExperiment {

@@ -1,11 +1,11 @@
-//! Decides when a large rollback target gives its memory to the next version (decision 0120).
+//! Names the rollback target, and decides when a large one gives its memory to the next version (decision 0120).
 //!
 //! Such a target keeps its parts on disk. A request to return to it makes it [`ModelState::Staged`], so that the nodes
 //! load it again, and is refused until they have.
 
 use super::{ClusterMetadata, ModelState, RegisteredModel};
 use crate::collection::CollectionState;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, Result};
 
 /// A rollback target whose parts are smaller than this always stays loaded. The coordinators' state depends on it.
 const MIN_LARGE_MODEL_BYTES: u64 = 512 << 20;
@@ -33,6 +33,40 @@ impl RegisteredModel {
 }
 
 impl CollectionState {
+    /// Returns the version to which a rollback returns.
+    ///
+    /// # Errors
+    /// `Conflict` if there is none.
+    pub fn rollback_target(&self) -> Result<u64> {
+        let Some(live) = self.live else {
+            return Err(Error::new(ErrorKind::Conflict, "no version is live; there is nothing to roll back"));
+        };
+        live.previous.ok_or_else(|| {
+            let version = live.version;
+            let message =
+                format!("version {version} is the first that was live; there is none before it to roll back to");
+            Error::new(ErrorKind::Conflict, message)
+        })
+    }
+
+    /// Checks that the version which a request is meant to replace is live. 0 stands for none.
+    ///
+    /// # Errors
+    /// `Conflict` if it is not.
+    pub fn check_live_version(&self, expected: u64) -> Result<()> {
+        let actual = self.live.map_or(0, |live| live.version);
+        if actual == expected {
+            return Ok(());
+        }
+        let describe = |version: u64| if version == 0 { "none".to_owned() } else { format!("version {version}") };
+        let message = format!(
+            "the live version has changed: {} is live, and the request expected {}; nothing was changed",
+            describe(actual),
+            describe(expected)
+        );
+        Err(Error::new(ErrorKind::Conflict, message))
+    }
+
     /// Returns the rollback target if an operator has asked for it while it was unloaded.
     pub fn requested_rollback_target(&self) -> Option<u64> {
         let target = self.models.get(&self.live?.previous?)?;

@@ -228,11 +228,16 @@ impl TrainingJob {
 impl CollectionState {
     /// Returns a version that is on its way to becoming live, if there is one.
     pub fn version_going_live(&self) -> Option<u64> {
-        let is_going_live = |model: &&RegisteredModel| {
+        let mut candidates = self.versions_past_gate();
+        candidates.rfind(|model| self.rollback_hold_reason(model).is_none()).map(|model| model.version)
+    }
+
+    /// Returns the new versions that go live by themselves unless a rollback holds them, oldest first.
+    pub fn versions_past_gate(&self) -> impl DoubleEndedIterator<Item = &RegisteredModel> {
+        self.models.values().filter(|model| {
             let is_new = matches!(model.state, ModelState::Validated | ModelState::Staged);
-            is_new && model.activate && self.held_back_reason(model).is_none()
-        };
-        self.models.values().rfind(is_going_live).map(|model| model.version)
+            is_new && model.activate && self.failed_gate_reason(model).is_none()
+        })
     }
 
     /// Returns the version for which a queued job waits in order to continue from it. If the job continued from the

@@ -220,3 +220,16 @@ fn an_expired_chain_gets_one_full_run_that_goes_live_even_if_it_measures_worse()
     log.activate(version);
     assert_eq!(log.parent_at(incremental(8), retry_ms + HOUR_MS), Ok(version));
 }
+
+#[test]
+fn an_overdue_full_run_is_reported_and_does_not_undo_a_rollback() {
+    let mut log = MetadataFixture::with_nodes(2);
+    log.expect_ok(CoordinatorCommand::InitializeFormat(Feature::LastingRollbacks.format()));
+    for _ in 0..3 {
+        log.go_live_at(warm(64), 0);
+    }
+    log.expect_ok(CoordinatorCommand::Rollback);
+    let now_ms = 25 * HOUR_MS;
+    assert_eq!(log.apply(CoordinatorCommand::QueueFullRun { now_ms }).unwrap_err().kind, ErrorKind::Conflict);
+    assert!(log.collection().model_update_status(log.state.metadata(), Some(0), now_ms).unwrap().is_outdated);
+}

@@ -1,5 +1,6 @@
 //! The status of the cluster, changes of the placement, and the activation of model versions.
 
+mod activation;
 mod health;
 mod join_tokens;
 mod json;
@@ -17,11 +18,11 @@ use docent_gateway::routing::concurrent::join_all;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_types::collection::CollectionState;
 use docent_types::health::{HealthProblem, HealthProblemKind, HealthReport};
-use docent_types::metadata::{ClusterMetadata, ModelActivation, RegisteredModel, ShardPlacement};
+use docent_types::metadata::{ClusterMetadata, RegisteredModel, ShardPlacement};
 use docent_types::model_updates::ModelUpdateMode;
 use docent_types::placement::{PlacementChange, PlacementPlan};
 use docent_types::split::{SplitStatus, SplitTarget};
-use docent_types::{CollectionId, Error, ErrorKind, NodeId, Result, ShardId};
+use docent_types::{CollectionId, NodeId, Result, ShardId};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,6 +55,8 @@ pub struct ClusterStatus {
     pub problems: Vec<HealthProblem>,
     /// The age of the last heartbeat of each member that is down, where the coordinators know it.
     pub seconds_since_last_seen: BTreeMap<NodeId, u64>,
+    /// The replicas on each node, in all collections. It is empty for the key of a collection.
+    pub replica_counts: BTreeMap<NodeId, u64>,
     /// The splits that are queued or in progress, by parent.
     pub splits: BTreeMap<ShardId, SplitStatus>,
 }
@@ -74,6 +77,7 @@ pub struct ModelListing {
     pub held_back_reason: Option<String>,
     /// The result of comparing this version with the previously live one.
     pub live_comparison: Option<String>,
+    pub is_rollback_target: bool,
 }
 
 impl ModelListing {
@@ -81,6 +85,7 @@ impl ModelListing {
         ModelListing {
             held_back_reason: collection.held_back_reason(model),
             live_comparison: collection.describe_comparison(model),
+            is_rollback_target: collection.live.is_some_and(|live| live.previous == Some(model.version)),
             model: model.clone(),
         }
     }
@@ -143,7 +148,10 @@ impl<'a> ClusterHandlers<'a> {
         let has_cluster_key = self.gateway.principal().own_collection().is_none();
         let collection = self.gateway.collection_in(&cluster_metadata);
         let updates = collection.model_update_status(&cluster_metadata, None, self.gateway.clock().now_ms());
+        let counted_nodes = cluster_metadata.nodes.keys().filter(|_| has_cluster_key);
+        let replica_counts = counted_nodes.map(|node| (*node, cluster_metadata.replica_count_on(*node))).collect();
         ClusterStatus {
+            replica_counts,
             collection,
             model_updates: updates.as_ref().map(|updates| updates.mode),
             model_updates_reason: updates.and_then(|updates| updates.reason),
@@ -213,48 +221,6 @@ impl<'a> ClusterHandlers<'a> {
             Ok(collection.models.values().map(|model| ModelListing::new(&collection, model)).collect())
         };
         self.gateway.admit(Operation::ListModels, work)
-    }
-
-    /// Makes a staged or retired version live.
-    ///
-    /// # Errors
-    /// `Conflict` if the version is not staged, or is worse than the live one and `is_forced` is false. `NotFound` for
-    /// an unknown version; `Unavailable` if the coordinators have no leader.
-    pub fn activate_model(self, version: u64, is_forced: bool) -> BoxFuture<'a, Result<ModelActivation>> {
-        let work = async move {
-            let collection = self.gateway.collection();
-            if !is_forced
-                && let Some(model) = collection.models.get(&version)
-                && let Some(reason) = collection.worse_than_live_reason(model)
-            {
-                let message = format!("version {version} is not made live: {reason}; use force to activate it anyway");
-                return Err(Error::new(ErrorKind::Conflict, message));
-            }
-            self.change_live_version(CoordinatorRequest::Activate(version)).await
-        };
-        self.gateway.admit(Operation::ActivateModel, work)
-    }
-
-    /// Makes the previous version live.
-    ///
-    /// # Errors
-    /// `Conflict` if there is no previous version, or if the nodes must load it again first.
-    pub fn rollback_model(self) -> BoxFuture<'a, Result<ModelActivation>> {
-        self.gateway.admit(Operation::RollbackModel, self.change_live_version(CoordinatorRequest::Rollback))
-    }
-
-    async fn change_live_version(self, request: CoordinatorRequest) -> Result<ModelActivation> {
-        match self.gateway.coordinators().call(request, self.gateway.write_deadline()).await? {
-            CoordinatorResponse::Activated(activation) => {
-                self.gateway
-                    .wait_for_collection(METADATA_PROPAGATION_TIMEOUT, |collection| {
-                        collection.live.is_some_and(|live| live.epoch >= activation.epoch)
-                    })
-                    .await;
-                Ok(activation)
-            }
-            _ => Err(unexpected_coordinator_response()),
-        }
     }
 
     /// Changes the placement and returns the resulting moves and splits. A dry run only returns them.

@@ -16,9 +16,11 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shar
 use docent_runtime::Deadline;
 use docent_types::collection::CollectionState;
 use docent_types::experiment::results::{ArmCounts, ExperimentCounts, ExperimentResults, MAX_HISTORY_POINTS};
+use docent_types::experiment::rollout::RolloutCondition;
 use docent_types::experiment::traffic::TrafficSample;
 use docent_types::experiment::{CountRequest, ExperimentChange, ExperimentMetric, ExperimentState};
 use docent_types::schedule::check_name;
+use docent_types::upgrade::Feature;
 use docent_types::{CollectionId, Error, ErrorKind, Keyspace, Result};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -139,9 +141,14 @@ impl<'a> ExperimentHandlers<'a> {
     /// Gives all users the scenario and the version of an arm, by default the winner, and ends the experiment.
     ///
     /// # Errors
-    /// `NotFound` for an unknown experiment or arm; `Conflict` if there is no winner or the arm cannot be rolled out;
-    /// `PermissionDenied` if it replaces a scenario, and the caller may not change scenarios.
-    pub fn roll_out_experiment(self, name: String, arm_name: Option<String>) -> BoxFuture<'a, Result<Experiment>> {
+    /// `NotFound` for an unknown experiment or arm; `Conflict` if there is no winner, or the arm fails `condition` or
+    /// cannot be rolled out; `PermissionDenied` if it replaces a scenario, and the caller may not change scenarios.
+    pub fn roll_out_experiment(
+        self,
+        name: String,
+        arm_name: Option<String>,
+        mut condition: RolloutCondition,
+    ) -> BoxFuture<'a, Result<Experiment>> {
         let work = async move {
             let experiment = self.find_experiment(&name)?;
             let arm = match (arm_name, experiment.rolled_out_arm()) {
@@ -152,8 +159,14 @@ impl<'a> ExperimentHandlers<'a> {
             if experiment.definition.own_scenario(arm).is_some() {
                 self.gateway.principal().authorize(Operation::ChangeScenarios)?;
             }
+            if !self.gateway.newest_metadata().supports(Feature::ActionPreconditions) {
+                // The coordinators cannot check the condition yet, so this node does, with their latest state.
+                self.gateway.change_cluster_metadata(CoordinatorRequest::GetMetadataIndex).await?;
+                self.gateway.collection().check_rollout(&*self.find_experiment(&name)?, arm, &condition)?;
+                condition = RolloutCondition::default();
+            }
             let now_ms = self.gateway.clock().now_ms();
-            self.change_experiment(ExperimentChange::RollOut { id: experiment.id, arm, now_ms }).await?;
+            self.change_experiment(ExperimentChange::RollOut { id: experiment.id, arm, now_ms, condition }).await?;
             self.report_ended(&name).await
         };
         self.gateway.admit(Operation::RollOutExperiment, work)
@@ -233,7 +246,7 @@ impl<'a> ExperimentHandlers<'a> {
     }
 
     fn report_with(self, experiment: &ExperimentState, counts: Option<&ExperimentCounts>) -> Experiment {
-        Experiment::new(experiment, counts, self.gateway.collection().live.map(|live| live.version))
+        Experiment::new(experiment, counts, &self.gateway.collection())
     }
 
     /// Sums the counts of all user shards, and caps outliers. Fails if any shard is missing.

@@ -27,6 +27,7 @@ use docent_proto::convert::{absent_if_empty, metadata, parse_item_ids, parse_key
 use docent_proto::server::{self, Docent, GrpcResult, GrpcStream};
 use docent_proto::v1;
 use docent_types::command::EventSelector;
+use docent_types::experiment::rollout::RolloutCondition;
 use docent_types::import::UpdateOptions;
 use docent_types::query::RecommendRequest;
 use docent_types::rules::BusinessRules;
@@ -377,8 +378,9 @@ impl Docent for GrpcService {
 
     async fn change_scenarios(&self, request: v1::ChangeScenariosRequest) -> GrpcResult<v1::Scenarios> {
         let is_restore = request.is_restore;
+        let if_revision = request.if_revision;
         let changes = request.try_into().map_err(to_status)?;
-        let result = self.gateway.scenarios().change_scenarios(changes, None, is_restore).await;
+        let result = self.gateway.scenarios().change_scenarios(changes, if_revision, is_restore).await;
         to_grpc_response(result, v1::Scenarios::from_iter)
     }
 
@@ -440,12 +442,18 @@ impl Docent for GrpcService {
     }
 
     async fn activate_model(&self, request: v1::ActivateModelRequest) -> GrpcResult<v1::ActivateModelResponse> {
-        let v1::ActivateModelRequest { version, force } = request;
-        to_grpc_response(self.gateway.cluster().activate_model(version, force).await, Into::into)
+        let v1::ActivateModelRequest { version, force, if_live } = request;
+        to_grpc_response(
+            self.gateway.cluster().activate_model(version, force, if_live).await,
+            convert::encode_activation,
+        )
     }
 
-    async fn rollback_model(&self, _request: v1::RollbackModelRequest) -> GrpcResult<v1::ActivateModelResponse> {
-        to_grpc_response(self.gateway.cluster().rollback_model().await, Into::into)
+    async fn rollback_model(&self, request: v1::RollbackModelRequest) -> GrpcResult<v1::ActivateModelResponse> {
+        to_grpc_response(
+            self.gateway.cluster().rollback_model(request.if_live, request.to).await,
+            convert::encode_activation,
+        )
     }
 
     async fn start_experiment(&self, request: v1::StartExperimentRequest) -> GrpcResult<v1::Experiment> {
@@ -473,7 +481,8 @@ impl Docent for GrpcService {
     }
 
     async fn roll_out_experiment(&self, request: v1::RollOutExperimentRequest) -> GrpcResult<v1::Experiment> {
-        let result = self.gateway.experiments().roll_out_experiment(request.name, request.arm).await;
+        let condition = RolloutCondition { if_fingerprint: request.if_fingerprint, is_forced: request.force };
+        let result = self.gateway.experiments().roll_out_experiment(request.name, request.arm, condition).await;
         to_grpc_response(result, experiments::encode_experiment)
     }
 

@@ -47,12 +47,18 @@ fn to_member(member: &ClusterMember, status: &ClusterStatus) -> Member {
     Member {
         build: status.cluster_metadata.member_build(member.id).map(Into::into),
         seconds_since_last_seen: status.seconds_since_last_seen.get(&member.id).copied(),
+        replica_count: status.replica_counts.get(&member.id).copied(),
         ..member.into()
     }
 }
 
 impl From<ModelListing> for Model {
     fn from(listing: ModelListing) -> Model {
-        Model { held_back: listing.held_back_reason, comparison: listing.live_comparison, ..listing.model.into() }
+        Model {
+            held_back: listing.held_back_reason,
+            comparison: listing.live_comparison,
+            is_rollback_target: listing.is_rollback_target,
+            ..listing.model.into()
+        }
     }
 }

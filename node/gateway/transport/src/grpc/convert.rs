@@ -8,6 +8,7 @@ use docent_api::Timestamp;
 use docent_api::data_quality::{DataQualityReport, DataQualityWarning, DataSampleSize, ExposureDay};
 use docent_api::events::ListImpressions;
 use docent_api::imports::{UndoCounts, UndoImportProgress};
+use docent_api::models::ActivateModelResponse;
 use docent_gateway::data::events::{EventResult, IngestResponse};
 use docent_handlers::cluster::recovery::ReplicaLogStatus;
 use docent_handlers::cluster::{ClusterStatus, ModelListing};
@@ -144,6 +145,7 @@ fn encode_member(member: &ClusterMember, status: &ClusterStatus) -> v1::Member {
     v1::Member {
         build: status.cluster_metadata.member_build(member.id).map(Into::into),
         seconds_since_last_seen: status.seconds_since_last_seen.get(&member.id).copied(),
+        replica_count: status.replica_counts.get(&member.id).copied(),
         ..member.into()
     }
 }
@@ -167,8 +169,13 @@ pub(super) fn encode_model(listing: ModelListing) -> v1::Model {
     v1::Model {
         held_back: listing.held_back_reason.unwrap_or_default(),
         comparison: listing.live_comparison.unwrap_or_default(),
+        is_rollback_target: listing.is_rollback_target,
         ..(&listing.model).into()
     }
+}
+
+pub(super) fn encode_activation(live: ActivateModelResponse) -> v1::ActivateModelResponse {
+    v1::ActivateModelResponse { version: live.version, epoch: live.epoch, pause_reason: live.pause_reason }
 }
 
 pub(super) fn encode_schema_change(result: SchemaChangeResult) -> v1::SchemaChange {

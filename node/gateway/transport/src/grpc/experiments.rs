@@ -101,6 +101,8 @@ fn encode_arm(arm: ExperimentArm) -> v1::ExperimentArm {
         purchases: Some(encode_metric(arm.purchases)),
         revenue: Some(encode_metric(arm.revenue)),
         total_revenue: Some(encode_metric(arm.total_revenue)),
+        fingerprint: arm.fingerprint,
+        untested_scenarios: arm.untested_scenarios,
     }
 }
 

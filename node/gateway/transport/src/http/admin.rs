@@ -78,20 +78,33 @@ pub(super) fn parse_id_before_action(path: PathSegment, field: &str, action: &st
 pub(super) struct ActivateParams {
     /// Activates the version even if it is worse than the live one.
     force: bool,
+    if_live: Option<u64>,
 }
 
 pub(super) async fn activate_model(
     State(app): State<HttpState>,
     path: PathSegment,
-    StrictQuery(ActivateParams { force }): StrictQuery<ActivateParams>,
+    StrictQuery(ActivateParams { force, if_live }): StrictQuery<ActivateParams>,
     _: EmptyBody,
 ) -> JsonResult<ActivateModelResponse> {
     let version = parse_id_before_action(path, "version", ":activate")?;
-    Ok(axum::Json(app.gateway.cluster().activate_model(version, force).await?.into()))
+    Ok(axum::Json(app.gateway.cluster().activate_model(version, force, if_live).await?))
 }
 
-pub(super) async fn rollback(State(app): State<HttpState>, _: EmptyBody) -> JsonResult<ActivateModelResponse> {
-    Ok(axum::Json(app.gateway.cluster().rollback_model().await?.into()))
+/// The query parameters of `POST /v1/models:rollback`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RollbackParams {
+    if_live: Option<u64>,
+    to: Option<u64>,
+}
+
+pub(super) async fn rollback(
+    State(app): State<HttpState>,
+    StrictQuery(RollbackParams { if_live, to }): StrictQuery<RollbackParams>,
+    _: EmptyBody,
+) -> JsonResult<ActivateModelResponse> {
+    Ok(axum::Json(app.gateway.cluster().rollback_model(if_live, to).await?))
 }
 
 pub(super) async fn start_training(

@@ -10,6 +10,7 @@ use docent_api::experiment_plans::ExperimentPlan;
 use docent_api::experiments::{Experiment, ListExperimentsResponse, StartExperimentRequest};
 use docent_api::recommendation_store::RecommendationHistory;
 use docent_types::UserId;
+use docent_types::experiment::rollout::RolloutCondition;
 use serde::Deserialize;
 
 pub(super) async fn start(
@@ -43,15 +44,19 @@ pub(super) async fn end(State(app): State<HttpState>, name: PathSegment, _: Empt
 #[serde(deny_unknown_fields)]
 pub(super) struct RollOutParams {
     arm: Option<String>,
+    if_fingerprint: Option<String>,
+    #[serde(default)]
+    force: bool,
 }
 
 pub(super) async fn roll_out(
     State(app): State<HttpState>,
     name: PathSegment,
-    StrictQuery(RollOutParams { arm }): StrictQuery<RollOutParams>,
+    StrictQuery(RollOutParams { arm, if_fingerprint, force }): StrictQuery<RollOutParams>,
     _: EmptyBody,
 ) -> JsonResult<Experiment> {
-    Ok(axum::Json(app.gateway.experiments().roll_out_experiment(decode_segment(name)?, arm).await?))
+    let condition = RolloutCondition { if_fingerprint, is_forced: force };
+    Ok(axum::Json(app.gateway.experiments().roll_out_experiment(decode_segment(name)?, arm, condition).await?))
 }
 
 pub(super) async fn remove(State(app): State<HttpState>, name: PathSegment, _: EmptyBody) -> JsonResult<Empty> {

@@ -3,7 +3,7 @@
 Starts one node, and imports generated items, users and two halves of the events, in that order. After
 each step it purges, takes a backup and restarts the node. The growth since the previous step, divided by the number of
 records, is the cost of a record. No model is trained: `docent-bench scale` measures that.
-docs/reference/deployment.md has results.
+docs/reference/measurements.md has results.
 
     bench/run footprint
 """

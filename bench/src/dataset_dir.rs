@@ -1,4 +1,4 @@
-//! Locates the public data sets, which are not part of the repository. `docs/reference/benchmarks.md` says where to get them.
+//! Locates the public data sets, which are not part of the repository. `bench/README.md` says where to get them.
 
 use anyhow::{Context, Result};
 use std::path::PathBuf;
@@ -20,7 +20,5 @@ pub(crate) fn require_path(name: &str) -> Result<PathBuf> {
 
 /// Returns the message for a data set that was not found.
 pub(crate) fn missing_message(name: &str) -> String {
-    format!(
-        "data set {name} was not found; set {VARIABLE} to the directory that holds it (see docs/reference/benchmarks.md)"
-    )
+    format!("data set {name} was not found; set {VARIABLE} to the directory that holds it (see bench/README.md)")
 }

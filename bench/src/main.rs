@@ -1,7 +1,7 @@
 //! `docent-bench`: measures real clusters of separate processes. Each subcommand is one benchmark.
 //!
-//! The benchmarks start the `docent` binary that lies beside this one. Their published results and the commands that
-//! produced them are in `docs/reference/benchmarks.md`.
+//! The benchmarks start the `docent` binary that lies beside this one. Their results and the commands that
+//! produced them are in `docs/reference/measurements.md`.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures real processes in real time")]
 

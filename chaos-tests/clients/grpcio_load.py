@@ -1,4 +1,4 @@
-"""Sends 100 queries a second, without retries, through the client of docs/reference/clients.md.
+"""Sends 100 queries a second, without retries, through the client of clients/README.md.
 
 The client is saved as example.py. Each command on standard input gets one line of JSON as its reply:
 

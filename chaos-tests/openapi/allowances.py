@@ -1,7 +1,7 @@
 """The rules that OpenAPI cannot express, for which the server may reject a request that the document allows.
 
 Each allowance matches one error by its status, field and message. A rule that a schema could state belongs in
-`cluster/api` instead. The section "What the OpenAPI document cannot say" of docs/reference.md lists these for users.
+`cluster/api` instead. The README of this folder lists these for users.
 """
 
 import dataclasses

@@ -1,4 +1,4 @@
-"""Generates clients for Go, Java and PHP with the commands of docs/clients.md, and tests them against a cluster.
+"""Generates clients for Go, Java and PHP with the commands of clients/README.md, and tests them against a cluster.
 
 Run it with `make test-generated-clients`. The cluster requires TLS and API keys, and one of its three nodes is dead.
 """
@@ -106,7 +106,7 @@ class GeneratedClientTests:
 
     @classmethod
     def setUpClass(cls):
-        guide = (REPOSITORY / "docs/clients.md").read_text()
+        guide = (REPOSITORY / "clients/README.md").read_text()
         arguments = re.search(rf"^openapi-generator-cli (generate .* -g {cls.language} .*)", guide, re.MULTILINE)[1]
         log = run(["java", QUICK_JVM, "-jar", GENERATOR_JAR, *shlex.split(arguments)], BUILD_DIRECTORY)
         errors = re.findall(r"\] ERROR .*", log)

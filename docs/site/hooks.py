@@ -92,13 +92,13 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """Makes the search prefer recipes and guides, and leave out decision records and source files."""
+    """Makes the search prefer recipes and guides, and leave out source files."""
     is_in_navigation = page.previous_page or page.next_page
     if not is_in_navigation:
         page.meta["search"] = {"exclude": True}
     elif page.file.src_uri.startswith("recipes/"):
         page.meta["search"] = {"boost": 2}
-    elif page.file.src_uri.startswith(("reference", "repository/", "decisions/")):
+    elif page.file.src_uri.startswith(("reference", "repository/", "design/")):
         page.meta["search"] = {"boost": 0.2}
     return markdown
 

@@ -15,7 +15,6 @@ validation:
   unrecognized_links: warn
   anchors: warn
 not_in_nav: |
-  /decisions/0*
   /repository/
 
 theme:
@@ -65,8 +64,8 @@ nav:
           - clients.md
           - Python: repository/clients/python/README.md
           - TypeScript: repository/clients/typescript/README.md
-          - rows.md
           - browsers.md
+          - repository/clients/README.md
       - Your data:
           - importing.md
           - shop-feeds.md
@@ -74,8 +73,7 @@ nav:
           - collector.md
           - kafka.md
           - object-storage.md
-          - from-gorse.md
-          - from-personalize.md
+          - migrating.md
   - Improve lists:
       - Merchandising:
           - console.md
@@ -83,7 +81,6 @@ nav:
           - business-rules.md
           - reranking.md
           - search.md
-          - results.md
           - experiments.md
       - Models:
           - recommending.md
@@ -94,9 +91,7 @@ nav:
           - sizing.md
           - install.md
           - kubernetes.md
-          - members.md
           - security.md
-          - single-sign-on.md
           - collections.md
       - Running:
           - operations.md
@@ -106,49 +101,60 @@ nav:
           - drills.md
       - On call:
           - runbooks.md
-          - tracing.md
           - disasters.md
   - Reference:
-      - reference.md
-      - reference/glossary.md
       - reference/commands.md
+      - reference/limits.md
+      - reference/known-limits.md
+      - reference/measurements.md
+      - repository/GLOSSARY.md
       - Applications:
           - reference/api.md
-          - reference/clients.md
+          - reference/http.md
+          - reference/errors.md
+          - reference/schema.md
           - reference/import-formats.md
           - reference/event-collection.md
           - reference/lists.md
           - reference/rules.md
-          - reference/measurement.md
-          - reference/personal-data.md
+          - reference/counting.md
       - Models:
+          - reference/training.md
           - reference/training-settings.md
           - reference/scoring.md
           - reference/ranking-features.md
           - reference/imported-models.md
-          - reference/benchmarks.md
-          - reference/scaling.md
       - Clusters:
           - reference/node-settings.md
           - reference/coordinator-settings.md
           - reference/deployment.md
           - reference/containers.md
-          - reference/collection-limits.md
           - reference/failures.md
           - reference/maintenance.md
+          - reference/backups.md
           - reference/metrics.md
           - reference/telemetry.md
+      - Security:
           - reference/security-model.md
           - reference/permissions.md
-          - reference/drill-scenarios.md
-          - reference/histories.md
+          - reference/personal-data.md
+  - Design:
+      - design/replication.md
+      - design/storage.md
+      - design/training.md
+      - design/models.md
+      - design/serving.md
+      - design/feedback-and-orders.md
+      - design/security.md
+      - design/formats-and-upgrades.md
   - HTTP API: api/index.html
   - Contribute:
       - repository/CONTRIBUTING.md
       - repository/ARCHITECTURE.md
       - repository/SECURITY.md
-      - reference/release-checks.md
-      - decisions/README.md
+      - repository/bench/README.md
+      - repository/chaos-tests/SCENARIOS.md
+      - repository/chaos-tests/HISTORIES.md
       - Paths through the code:
           - repository/cluster/ingest/README.md
           - repository/cli/kafka/README.md

@@ -1,6 +1,6 @@
 //! The history of a run: all calls, responses, faults and observations, in recording order.
 //!
-//! Times are microseconds since the start of the run, on one clock that all clients share. `docs/reference/histories.md`
+//! Times are microseconds since the start of the run, on one clock that all clients share. `chaos-tests/HISTORIES.md`
 //! describes the JSON Lines format, so that external checkers can read it.
 
 mod identity;

@@ -71,8 +71,8 @@ fn stock_curl_and_grpcio_connect_with_tls_and_a_key_as_the_guide_shows() {
     let version = "curl -s --cacert ca.pem -w 'version %{http_version}, %{http_code}' https://$NODE/v1/popular";
     assert_prints(shell(&cluster, version), 0, "version 2, 401");
 
-    std::fs::write(cluster.dir().join("example.py"), block("docs/reference/clients.md", "python-tls")).unwrap();
-    let mut python = shell(&cluster, &(block("docs/reference/clients.md", "python-stubs") + "python3 example.py"));
+    std::fs::write(cluster.dir().join("example.py"), block("clients/README.md", "python-tls")).unwrap();
+    let mut python = shell(&cluster, &(block("clients/README.md", "python-stubs") + "python3 example.py"));
     python.env("DOCENT", docs::workspace_root()).env("DOCENT_NODES", addr).env("PYTHONPATH", packages);
     assert_prints(python, 0, "['dune']");
 }

@@ -19,7 +19,7 @@ use std::process::{Command, Output};
 use std::sync::atomic::AtomicBool;
 
 const DOCUMENT: &str = "docs/drills.md";
-const REFERENCE: &str = "docs/reference/drill-scenarios.md";
+const REFERENCE: &str = "chaos-tests/SCENARIOS.md";
 
 fn run_chaos(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_docent-chaos")).args(arguments).output().unwrap()

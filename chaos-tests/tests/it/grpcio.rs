@@ -1,4 +1,4 @@
-//! Tests the Python client of `docs/reference/clients.md` while nodes restart and crash, using stock `grpcio`
+//! Tests the Python client of `clients/README.md` while nodes restart and crash, using stock `grpcio`
 //! without a retry policy.
 
 use docent_chaos::docs;
@@ -22,7 +22,7 @@ const LOAD: TrafficSpec = TrafficSpec {
 };
 
 fn guide_block(name: &str) -> String {
-    docs::code_block("docs/reference/clients.md", name).unwrap()
+    docs::code_block("clients/README.md", name).unwrap()
 }
 
 /// A running `chaos-tests/clients/grpcio_load.py`.

@@ -61,7 +61,7 @@ fn check_gorse_with_usual_types(cluster: &TestCluster) {
     let refusal = run_with_files(cluster, &files, "! docent import gorse");
     assert!(refusal.contains("docent import dataset gorse"), "{refusal}");
 
-    let import = code_block("docs/from-gorse.md", "import").unwrap();
+    let import = code_block("docs/migrating.md", "gorse").unwrap();
     let refusal = run_with_files(cluster, &files, &format!("docent import csv books.csv; ! {import}"));
     assert!(refusal.contains("may change the meaning of stored events"), "{refusal}");
 
@@ -97,7 +97,7 @@ fn check_personalize(cluster: &TestCluster) {
         ("users.csv", "USER_ID,SUBSCRIPTION_MODEL\nada,monthly\n"),
         ("interactions.csv", interactions),
     ];
-    run_with_files(cluster, &files, &code_block("docs/from-personalize.md", "import").unwrap());
+    run_with_files(cluster, &files, &code_block("docs/migrating.md", "personalize").unwrap());
     assert_eq!(event_items(cluster, "ada", "watch"), ["1", "2"]);
     assert_eq!(event_items(cluster, "ada", "impression"), ["1", "3", "4"]);
 }

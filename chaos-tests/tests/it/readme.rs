@@ -23,7 +23,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 /// The pages whose commands are all accounted for here, in reading order.
-const PAGES: &[&str] = &["README.md", "docs/guide.md", "docs/reference/benchmarks.md"];
+const PAGES: &[&str] = &["README.md", "docs/guide.md", "bench/README.md"];
 /// The page that installs a cluster on several machines by hand.
 const DEPLOYMENT: &str = "docs/reference/deployment.md";
 

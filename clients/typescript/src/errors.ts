@@ -2,7 +2,7 @@
 
 import type { ErrorDetail, Event } from "./generated/openapi.js";
 
-/** The category of an error, which tells the caller how to react. See "Errors" in `docs/reference.md`. */
+/** The category of an error, which tells the caller how to react. See `docs/reference/errors.md`. */
 export type ErrorKind = ErrorDetail["kind"];
 
 /** The kinds of errors that may pass by themselves, and after which nothing was done. */

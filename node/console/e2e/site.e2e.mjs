@@ -75,10 +75,9 @@ describe("the site", () => {
   }
 
   for (const [query, expected] of Object.entries(EXPECTED_PAGES)) {
-    it(`finds ${query}, and no decision record`, async () => {
+    it(`finds ${query}`, async () => {
       const paths = await search(siteUrl, query);
       assert.ok(paths.slice(0, 3).includes(expected), paths.join(" "));
-      assert.doesNotMatch(paths.join(" "), /decisions\/\d/);
     });
   }
 

@@ -1,4 +1,4 @@
-//! Reads and writes a history as JSON Lines: one record per line, with the header first. See `docs/reference/histories.md`.
+//! Reads and writes a history as JSON Lines: one record per line, with the header first. See `chaos-tests/HISTORIES.md`.
 
 use super::{History, HistoryHeader, HistoryRecord};
 use std::io::{self, BufRead, Write};
@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(History::read(&lines[..]).unwrap(), history);
     }
 
-    /// External checkers rely on the encodings in `docs/reference/histories.md`, so these must not change within a format
+    /// External checkers rely on the encodings in `chaos-tests/HISTORIES.md`, so these must not change within a format
     /// version.
     #[test]
     fn the_json_encoding_of_records_is_stable() {

@@ -1,4 +1,4 @@
-// Runs the scan for an item's audience to its end. "Audiences" in `docs/reference.md` describes the steps.
+// Runs the scan for an item's audience to its end. `docs/reference/http.md#audiences` describes the steps.
 
 import { splitIntoBatches } from "../batches.js";
 import type * as api from "../generated/openapi.js";

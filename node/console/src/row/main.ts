@@ -1,4 +1,4 @@
-// The entry point of `row.js`, which shops include in their own pages; see docs/rows.md. It defines `<docent-row>`, and
+// The entry point of `row.js`, which shops include in their own pages; see docs/browsers.md. It defines `<docent-row>`, and
 // puts one in the place of a script tag that names a scenario.
 
 import { warn } from "./api";

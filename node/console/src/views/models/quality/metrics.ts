@@ -1,4 +1,4 @@
-// Reads a model's metrics. `docs/reference.md` defines them under "What is measured".
+// Reads a model's metrics. `docs/reference/training.md` defines them under "What is measured".
 
 import type { Model } from "@docent/client";
 import { formatCount } from "@/lib/format";

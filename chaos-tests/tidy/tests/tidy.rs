@@ -5,6 +5,7 @@
 mod build;
 mod documents;
 mod folders;
+mod links;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};
@@ -448,48 +449,6 @@ fn training_serving_and_the_gateway_name_no_algorithm() {
 }
 
 #[test]
-fn a_decision_record_links_to_the_later_ones_that_change_it() {
-    let mut status_by_record = BTreeMap::new();
-    for entry in std::fs::read_dir(root().join("docs/decisions")).unwrap().map(Result::unwrap) {
-        let text = std::fs::read_to_string(entry.path()).unwrap();
-        let status = text.split("\n\n").nth(1).expect("a paragraph should follow the title");
-        status_by_record.insert(entry.file_name().into_string().unwrap(), status.to_owned());
-    }
-    for (earlier, earlier_status) in &status_by_record {
-        for (later, later_status) in &status_by_record {
-            if earlier < later && later_status.contains(earlier) {
-                assert!(
-                    earlier_status.contains(later),
-                    "the first paragraph of {earlier} must link to [{}]({later})",
-                    &later[..4]
-                );
-            }
-        }
-    }
-}
-
-/// Counts the words of the guides at or below `path` as `wc -w` does, including those in code blocks.
-fn count_guide_words(path: &Path) -> usize {
-    let other_documents = ["docs/reference.md", "docs/reference", "docs/decisions", "docs/site"];
-    if other_documents.iter().any(|name| path.ends_with(name)) {
-        0
-    } else if path.is_dir() {
-        std::fs::read_dir(path).unwrap().map(|entry| count_guide_words(&entry.unwrap().path())).sum()
-    } else if path.extension().is_some_and(|extension| extension == "md") {
-        std::fs::read_to_string(path).unwrap().split_whitespace().count()
-    } else {
-        0
-    }
-}
-
-#[test]
-fn the_guides_have_at_most_45_000_words() {
-    let word_count = count_guide_words(&root().join("docs"));
-    assert!(word_count > 0, "the guides were not found");
-    assert!(word_count <= 45_000, "the guides have {word_count} words; drop a topic, or move it to docs/reference");
-}
-
-#[test]
 fn the_architecture_page_has_at_most_4_500_words() {
     let text = std::fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
     let word_count = text.split_whitespace().count();
@@ -556,7 +515,7 @@ fn planted_bugs_are_patches_that_still_apply() {
         let check = Command::new("git").args(["apply", "--check"]).arg(&path).current_dir(root()).output().unwrap();
         assert!(
             check.status.success(),
-            "{} no longer applies; docs/decisions/0014-planted-bugs.md says how to repair it:\n{}",
+            "{} no longer applies; chaos-tests/README.md says how to repair it:\n{}",
             path.display(),
             String::from_utf8_lossy(&check.stderr)
         );

@@ -1,7 +1,7 @@
-//! Checks that the documents for contributors lead to files that exist. `make site` checks the anchors of their links.
+//! Checks the length of the manual, and that the paths in the documents for contributors exist.
 
 use crate::root;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// A code span that starts with one of these folders is a path from the repository's root.
@@ -35,18 +35,22 @@ fn the_paths_that_documents_name_exist() {
     assert!(missing.is_empty(), "these paths do not exist: {missing:#?}");
 }
 
-#[test]
-fn the_links_of_documents_lead_to_files() {
-    let mut broken = Vec::new();
-    for document in contributor_documents() {
-        let text = std::fs::read_to_string(&document).unwrap();
-        let folder = document.parent().unwrap();
-        for after_label in text.split("](").skip(1) {
-            let target = after_label.split([')', '#']).next().unwrap();
-            if !target.contains("://") && !folder.join(target).exists() {
-                broken.push(format!("{}: {target}", document.display()));
-            }
-        }
+/// Counts the words of the Markdown files at or below `path` as `wc -w` does, including those in code blocks.
+fn count_words(path: &Path) -> usize {
+    if path.ends_with("decisions") || path.ends_with("node_modules") {
+        0
+    } else if path.is_dir() {
+        std::fs::read_dir(path).unwrap().map(|entry| count_words(&entry.unwrap().path())).sum()
+    } else if path.extension().is_some_and(|extension| extension == "md") {
+        std::fs::read_to_string(path).unwrap().split_whitespace().count()
+    } else {
+        0
     }
-    assert!(broken.is_empty(), "these links lead nowhere: {broken:#?}");
+}
+
+#[test]
+fn the_manual_has_at_most_115_000_words() {
+    let word_count = count_words(&root().join("docs"));
+    assert!(word_count > 0, "the manual was not found");
+    assert!(word_count <= 115_000, "the manual has {word_count} words; remove history and what it says twice");
 }

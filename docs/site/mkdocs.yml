@@ -3,7 +3,9 @@ site_name: Docent
 site_description: A recommender that you run like a database
 docs_dir: ..
 # This folder, with its node_modules, is inside docs/ but holds no pages.
-exclude_docs: /site/
+exclude_docs: |
+  /site/
+  /decisions/
 site_dir: ../../target/site
 hooks: [hooks.py]
 

@@ -456,7 +456,7 @@ fn filling_disk_problem(liveness: &LivenessTracker, node: NodeId) -> Option<Heal
 
 fn limit_reached_problem(node: NodeId, limits: &[String]) -> HealthProblem {
     let message = format!(
-        "node {node} has reached {} within the last minute; see Bounds in docs/reference.md for the effect",
+        "node {node} has reached {} within the last minute; see docs/reference/limits.md for the effect",
         limits.join(", ")
     );
     HealthProblem { kind: HealthProblemKind::AtLimit, shard: None, member: Some(node), message, collection: None }

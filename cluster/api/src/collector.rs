@@ -171,7 +171,7 @@ unused_reasons! {
         "send product_id or products, or set `item` in the schema's `[collector]` table";
     InvalidEvent, "invalid_event", Request,
         "events have an invalid field",
-        "correct the field; see the limits in docs/reference.md, and for browsers docs/reference/event-collection.md";
+        "correct the field; see docs/reference/limits.md, and for browsers docs/reference/event-collection.md";
     InvalidProperty, "invalid_property", Request,
         "properties cannot be read, so their events lack them",
         "send numbers for amounts, positions from 1, and ids of at most 256 bytes";

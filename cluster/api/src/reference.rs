@@ -1,7 +1,7 @@
 //! Renders the reference page `docs/reference/api.md` from the table of operations.
 
 use crate::operations::{GROUPS, Operation};
-use crate::route::{ResponseBody, RouteSpec};
+use crate::route::RouteSpec;
 
 const INTRODUCTION: &str = "\
 # API operations
@@ -10,8 +10,9 @@ const INTRODUCTION: &str = "\
      DOCENT_UPDATE_DOCS=1 cargo test -p docent-api the_reference_page_is_up_to_date -->
 
 Every node serves these operations on its query port. An operation's name is the `method` label of the request metrics.
-The JSON types are described by the OpenAPI document at `/v1/openapi.json`, and the gRPC methods by
-[`docent.v1`](../../proto/docent/v1/docent.proto). See the [reference](../reference.md) for limits and errors.
+A route is followed by its query parameters, and by `If-Match` if it accepts that header. The OpenAPI document at
+`/v1/openapi.json` describes the bodies, and [`docent.v1`](../../proto/docent/v1/docent.proto) the gRPC methods.
+[The HTTP API](http.md) has the rules that they share.
 
 A caller's [API key](../security.md) must have one of the roles that an operation needs, or `admin`. The column *audit* names
 the file of the audit log that records each call. A *browser credential* is a publishable key or a user token; pages may
@@ -23,20 +24,9 @@ pub fn reference_page() -> String {
     let mut page = INTRODUCTION.to_owned();
     for group in GROUPS {
         page += &format!("\n## {}\n\n", group.description);
-        page += "| operation | needs | audit | gRPC | description |\n|---|---|---|---|---|\n";
+        page += "| operation | HTTP | gRPC | needs | audit | description |\n|---|---|---|---|---|---|\n";
         for operation in group.operations {
             page += &operation_row(*operation);
-        }
-
-        let mut route_rows = String::new();
-        for operation in group.operations {
-            for route in operation.routes() {
-                route_rows += &route_row(*operation, &route.spec());
-            }
-        }
-        if !route_rows.is_empty() {
-            page += "\n| HTTP route | operation | parameters | body | response | notes |\n|---|---|---|---|---|---|\n";
-            page += &route_rows;
         }
     }
     page
@@ -53,29 +43,24 @@ fn operation_row(operation: Operation) -> String {
     }
     let audit = permission.audit.map_or("", |category| category.name());
     let rpcs = code_list(operation.rpcs().iter().copied());
-    format!("| `{}` | {roles} | {audit} | {rpcs} | {} |\n", operation.name(), operation.description())
+    let mut routes = Vec::new();
+    for route in operation.routes() {
+        routes.push(describe_route(&route.spec()));
+    }
+    let routes = routes.join("; ");
+    format!("| `{}` | {routes} | {rpcs} | {roles} | {audit} | {} |\n", operation.name(), operation.description())
 }
 
-fn route_row(operation: Operation, route: &RouteSpec) -> String {
-    let parameters = code_list(route.query_parameters.iter().map(|parameter| parameter.name));
-    let body = code_list(route.request_body.iter().map(|body_type| &*body_type.name));
-    let success = route.responses.iter().find(|response| response.status == 200);
-    let response = match success.map(|response| &response.body) {
-        Some(ResponseBody::Json(body_type)) => format!("`{}`", body_type.name),
-        _ => "text".to_owned(),
-    };
-
-    let mut notes = vec![route.summary];
+fn describe_route(route: &RouteSpec) -> String {
+    let mut text = format!("`{} {}`", route.method.as_str(), route.path);
+    let mut inputs: Vec<&str> = route.query_parameters.iter().map(|parameter| parameter.name).collect();
     if route.accepts_if_match {
-        notes.push("accepts `If-Match`");
+        inputs.push("If-Match");
     }
-    if operation.permission().is_open_to_browsers {
-        notes.push("CORS");
+    if !inputs.is_empty() {
+        text += &format!(" ({})", code_list(inputs.into_iter()));
     }
-    let notes = notes.join("; ");
-
-    let method = route.method.as_str();
-    format!("| `{method} {}` | `{}` | {parameters} | {body} | {response} | {notes} |\n", route.path, operation.name())
+    text
 }
 
 /// Formats names as a comma-separated list of code spans.

@@ -30,7 +30,7 @@ pub struct TelemetrySettings {
     pub log: String,
     /// The format of log lines: `text` or `json`.
     pub format: LogFormat,
-    /// The export of traces; see the [guide](../tracing.md).
+    /// The export of traces; see the [guide](../monitoring.md#tracing).
     pub traces: TraceSettings,
 }
 

@@ -1,6 +1,6 @@
 //! Credits a user's likes and purchases to the clicks that led to them (last-click attribution).
 //!
-//! Results, experiments, live rates, trends and training all use this rule. `docs/reference/measurement.md` lists the
+//! Results, experiments, live rates, trends and training all use this rule. `docs/reference/counting.md` lists the
 //! parameters in which they differ.
 
 use docent_types::goal::ATTRIBUTION_WINDOW_MS;

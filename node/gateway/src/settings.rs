@@ -96,7 +96,7 @@ pub struct GatewaySettings {
     /// Origins from which the web console may load item pictures, such as `https://cdn.example`. Their servers learn
     /// which items a viewer looks at. By default the console loads nothing from other origins.
     pub console_image_origins: Vec<String>,
-    /// [Single sign-on](../single-sign-on.md) with OpenID Connect. Give all nodes the same settings.
+    /// [Single sign-on](../security.md#single-sign-on) with OpenID Connect. Give all nodes the same settings.
     pub oidc: OidcSettings,
 }
 

@@ -289,9 +289,12 @@ fn train_models(run: &mut RecordedRun) {
     }
 }
 
+/// Returns what a power cut would undo now, except for lock files, which are created again when they are needed.
 fn unsynced_paths(recorder: &TraceRecorder) -> Vec<PathBuf> {
     let trace = recorder.read().unwrap();
-    DiskState::at(&trace, trace.end()).unwrap().unsynced_paths()
+    let mut paths = DiskState::at(&trace, trace.end()).unwrap().unsynced_paths();
+    paths.retain(|path| path.extension().is_none_or(|extension| extension != "lock"));
+    paths
 }
 
 #[test]
@@ -440,9 +443,13 @@ fn docent_up_starts_again_after_a_power_cut() {
 
     let trace = recorder.read().unwrap();
     let topology_created_at = trace.positions_with_entry("cluster.toml").unwrap()[0];
-    for (position, survivors, outcome) in
-        [(topology_created_at, Survivors::Names, "accepted"), (acknowledged_at, Survivors::Nothing, "duplicate")]
-    {
+    // The second entry of the cluster's directory, after the lock file, is the topology under its temporary name.
+    let first_write_at = trace.positions_with_entry(".lock").unwrap()[1];
+    for (position, survivors, outcome) in [
+        (first_write_at, Survivors::Names, "accepted"),
+        (topology_created_at, Survivors::Names, "accepted"),
+        (acknowledged_at, Survivors::Nothing, "duplicate"),
+    ] {
         DiskState::at(&trace, position).unwrap().restore(dir.path(), &["local"], survivors).unwrap();
         let mut command = recorded_command(&recorder, dir.path(), &[]);
         command.env_remove("LD_PRELOAD");

@@ -21,11 +21,11 @@ use crate::local::port_settings::write_port_settings;
 use crate::profiles;
 use docent_backup::manifest::BackupManifest;
 use docent_client::ClusterClient;
+use docent_runtime::disk::durable;
 use docent_security::{ClusterSecret, JoinTokenOptions};
 use serde::{Deserialize, Serialize};
-use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use toml::{Table, Value};
@@ -448,12 +448,14 @@ fn path_value(path: &Path) -> Value {
 
 /// Creates a directory and its parents with mode 0700, unless they exist.
 pub fn create_private_dir(dir: &Path) -> std::io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)
+    durable::create_dir_all(dir, 0o700)
 }
 
-/// Returns true if a directory has any entry other than the lock file.
+/// Returns true if a directory has any entry other than the lock file and what an interrupted first start leaves.
 fn has_content(dir: &Path) -> std::io::Result<bool> {
-    Ok(std::fs::read_dir(dir)?.flatten().any(|entry| entry.file_name() != LOCK_FILE))
+    let is_leftover = |name: &str| name.starts_with(TOPOLOGY_FILE) && name.ends_with(durable::PARTIAL_EXTENSION);
+    let mut names = std::fs::read_dir(dir)?.flatten().map(|entry| entry.file_name());
+    Ok(names.any(|name| name != LOCK_FILE && !is_leftover(&name.to_string_lossy())))
 }
 
 fn topology_text(topology: &LocalTopology) -> Result<String> {
@@ -492,13 +494,10 @@ fn lock_directory(dir: &Path) -> Result<File> {
     }
 }
 
-/// Writes a file with mode 0600, unless it already exists.
+/// Writes a file with mode 0600 durably, unless it already exists.
 fn create_if_missing(path: &Path, text: &str) -> Result<()> {
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-    let written = match file {
-        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return Ok(()),
-        Err(error) => Err(error),
-        Ok(mut file) => file.write_all(text.as_bytes()),
-    };
-    written.map_err(|error| CliError::io("create", path, &error))
+    match durable::create_private_file(path, text.as_bytes()) {
+        Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => Err(CliError::io("create", path, &error)),
+        _ => Ok(()),
+    }
 }

@@ -205,6 +205,7 @@ fn install_database_file(dir: &Path, new_file: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::{LocalMetaStore, key_prefix};
+    use std::hash::{DefaultHasher, Hasher};
 
     /// The size of the values that releases up to 0.3.0 write.
     const RELEASED_CHUNK_BYTES: usize = 32 << 10;
@@ -257,6 +258,66 @@ mod tests {
         }
         let file_bytes = dir.path().join(DATABASE_FILE).metadata().unwrap().len();
         assert!(file_bytes < 32 << 20, "1 MB of values takes {file_bytes} bytes");
+    }
+
+    /// Copies the store to `copy_dir` as a power loss during its last commit may leave it: with only some of the blocks
+    /// that differ from `file_before`.
+    fn copy_with_torn_commit(dir: &Path, copy_dir: &Path, file_before: &[u8], random: &mut impl FnMut(usize) -> usize) {
+        const BLOCK_BYTES: usize = 4_096;
+        for path in list_files(dir).unwrap() {
+            fs::copy(&path, copy_dir.join(path.file_name().unwrap())).unwrap();
+        }
+        let mut file = fs::read(dir.join(DATABASE_FILE)).unwrap();
+        let mut old_file = file_before.to_vec();
+        old_file.resize(file.len(), 0);
+        let loss_odds = [1, 2, 20, 400][random(4)];
+        for (block, old_block) in file.chunks_mut(BLOCK_BYTES).zip(old_file.chunks(BLOCK_BYTES)) {
+            if random(loss_odds) == 0 {
+                block.copy_from_slice(old_block);
+            }
+        }
+        fs::write(copy_dir.join(DATABASE_FILE), file).unwrap();
+    }
+
+    /// Set `DOCENT_ROUNDS` and `DOCENT_SEED` for a longer test, and for other commits.
+    #[test]
+    fn a_commit_whose_blocks_are_lost_at_random_leaves_the_old_values_or_the_new_ones() {
+        let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse::<usize>().unwrap());
+        let mut hasher = DefaultHasher::new();
+        hasher.write_usize(setting("DOCENT_SEED", 1));
+        let mut random = |bound: usize| {
+            hasher.write_u8(0);
+            hasher.finish() as usize % bound
+        };
+        let keys = ["catalog", "catalog/collection/0", "catalog/manifest", "identity"];
+        let read = |store: &LocalMetaStore| keys.map(|key| store.get_encoded(key).unwrap().unwrap_or_default());
+
+        let mut dir = tempfile::tempdir().unwrap();
+        let mut store = LocalMetaStore::open(dir.path()).unwrap();
+        let mut old_values = read(&store);
+        for round in 0..setting("DOCENT_ROUNDS", 40) {
+            let file_before = fs::read(dir.path().join(DATABASE_FILE)).unwrap();
+            let mut new_values = old_values.clone();
+            let mut records = Vec::new();
+            for index in [random(2), 2 + random(2)] {
+                let max_bytes = [1, 100, 60_000, 900_000][random(4)];
+                new_values[index] = value(random(max_bytes), round);
+                records.push((keys[index].to_owned(), new_values[index].clone()));
+            }
+            store.write_encoded(&records).unwrap();
+            assert!(read(&store) == new_values, "round {round}");
+
+            let copy_dir = tempfile::tempdir().unwrap();
+            copy_with_torn_commit(dir.path(), copy_dir.path(), &file_before, &mut random);
+            let recovered = LocalMetaStore::open(copy_dir.path()).unwrap();
+            let values = read(&recovered);
+            assert!(values == old_values || values == new_values, "round {round}");
+            old_values = new_values;
+            // Sometimes the run goes on from the recovered store, as a node's does.
+            if random(10) == 0 {
+                (store, dir, old_values) = (recovered, copy_dir, values);
+            }
+        }
     }
 
     #[test]

@@ -82,6 +82,7 @@ mod operator_actions;
 mod order_owners;
 mod peer_imports;
 mod permissions;
+mod personal_values;
 mod popular;
 mod power_cuts;
 mod proof;

@@ -74,6 +74,11 @@ impl<T: ImportRecord> Batch<T> {
         }
     }
 
+    /// Removes the values that identify people. The more records a batch has, the better they are judged.
+    pub(super) fn leave_out_personal_data<R: StreamReader<Record = T>>(&mut self, reader: &mut R) {
+        reader.personal_data_filter().apply(self.requests.iter_mut().flat_map(|request| &mut request.records));
+    }
+
     fn add_to_request(&mut self, index: u64, parsed: T) {
         match self.requests.last_mut() {
             Some(request) if !request.is_full(self.max_size) => request.push(index, parsed),

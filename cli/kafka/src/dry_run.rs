@@ -119,7 +119,8 @@ impl TopicSample {
             return;
         };
         let origin = format!("{} partition {} offset {}", message.topic, message.partition, message.offset);
-        let results = reader.read(&message, SystemClock::default().now_ms());
+        let mut results = reader.read(&message, SystemClock::default().now_ms());
+        reader.personal_data_filter().apply(results.iter_mut().flatten());
         self.dead_letters += u64::from(results.iter().any(Result::is_err));
         for result in results {
             match result {

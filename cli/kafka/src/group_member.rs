@@ -215,6 +215,7 @@ impl GroupMember {
             let next_offsets = position.map_err(kafka_failed)?;
             if batch.record_count() > 0 || next_offsets != sent_offsets {
                 sent_offsets.clone_from(&next_offsets);
+                batch.leave_out_personal_data(reader);
                 let batch = std::mem::replace(&mut batch, Batch::new(self.options.batch_size));
                 permit.send(ClosedBatch { batch, next_offsets });
             }

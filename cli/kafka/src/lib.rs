@@ -151,7 +151,7 @@ where
             stop(&supervisor, consuming, &mut signals).await.and(end_reached.map_err(thread_failed))
         }
         never = report_health(&cluster, &name, &report), if !args.until_end => match never {},
-        never = follow_schema(&cluster, attributes_tx, &report), if args.kind != RecordKind::Events => match never {},
+        never = follow_schema(&cluster, attributes_tx, &report) => match never {},
         signal = signals.next() => {
             tracing::info!("{signal} received; committing and leaving the group");
             stop(&supervisor, consuming, &mut signals).await.and(stopped_by_signal(args, signal))

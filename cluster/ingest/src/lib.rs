@@ -13,6 +13,7 @@
 //! | [`batch`] | grouping records into requests, and classifying and counting their outcomes |
 //! | [`warnings`] | counting warnings about lines that are imported anyway |
 //! | [`preview`] | sampling the start of a source before anything is sent |
+//! | [`personal_data`] | leaving out the attributes and the context that identify people |
 //! | [`plausibility`] | counting what the sampled events mean, and doubting an implausible result |
 //! | [`reversals`] | doubting a log in which one type takes back nearly every like |
 //! | `outcome` | telling clicks from impressions by a column |
@@ -98,6 +99,7 @@ pub mod object_reader;
 pub mod orders;
 mod outcome;
 pub mod parquet;
+pub mod personal_data;
 pub mod plausibility;
 pub mod preview;
 pub mod properties;

@@ -100,6 +100,11 @@ pub struct OrderLine {
     categories: String,
 }
 
+/// Returns the events of the lines that are neither rejected nor left out.
+pub(crate) fn line_events(rows: &mut [OrderRow]) -> impl Iterator<Item = &mut Event> {
+    rows.iter_mut().filter_map(|row| Some(&mut row.record.as_mut().ok()?.as_mut()?.event))
+}
+
 /// How a line names its product. What it lacks is empty.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct ProductReference {

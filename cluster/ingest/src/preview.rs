@@ -1,8 +1,10 @@
 //! Buffers the first records of a source, so that they can be inspected before any is sent.
 
 use crate::error::Result;
+use crate::personal_data::PersonalDataFilter;
 use crate::row::{ImportRecord, ImportSource, RejectReason, SourceRow};
 use crate::warnings::ImportWarnings;
+use docent_types::schema::AttributeTypes;
 use std::collections::VecDeque;
 
 /// The preview stops early once its records reach this size.
@@ -27,6 +29,7 @@ pub struct PreviewedSource<S: ImportSource> {
     last_details: Option<RowDetails>,
     plan_notes: Vec<String>,
     transform: Option<RecordTransform<S::Record>>,
+    personal_data: Option<PersonalDataFilter>,
 }
 
 impl<S: ImportSource> PreviewedSource<S> {
@@ -56,6 +59,7 @@ impl<S: ImportSource> PreviewedSource<S> {
             last_details: None,
             plan_notes: Vec::new(),
             transform: None,
+            personal_data: None,
         })
     }
 
@@ -75,6 +79,13 @@ impl<S: ImportSource> PreviewedSource<S> {
         self.preview_rows =
             preview_rows.map(|row| SourceRow { line: row.line, record: row.record.and_then(&mut transform) }).collect();
         self.transform = Some(transform);
+    }
+
+    /// Removes the values that identify people from every record, unless their fields are `declared`.
+    pub fn leave_out_personal_data(&mut self, declared: AttributeTypes) {
+        let mut filter = PersonalDataFilter::new(declared, self.source.warnings());
+        filter.apply_to_rows(&mut self.preview_rows);
+        self.personal_data = Some(filter);
     }
 }
 
@@ -122,11 +133,13 @@ impl<S: ImportSource> ImportSource for PreviewedSource<S> {
         if let Some(row) = self.preview_rows.pop_front() {
             return Ok(Some(row));
         }
-        match (self.source.next_row()?, &mut self.transform) {
-            (Some(row), Some(transform)) => {
-                Ok(Some(SourceRow { line: row.line, record: row.record.and_then(transform) }))
-            }
-            (row, _) => Ok(row),
+        let Some(mut row) = self.source.next_row()? else { return Ok(None) };
+        if let Some(transform) = &mut self.transform {
+            row.record = row.record.and_then(transform);
         }
+        if let Some(filter) = &mut self.personal_data {
+            filter.apply_to_rows([&mut row]);
+        }
+        Ok(Some(row))
     }
 }

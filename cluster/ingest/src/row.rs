@@ -6,6 +6,7 @@ use crate::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_types::import::MAX_REMOVED_FIELDS;
 use docent_types::limits::{MAX_ID_BYTES, MAX_NAME_BYTES};
+use docent_types::personal_data::{PersonalFieldKind, PersonalFields};
 use docent_types::pseudonym::has_pseudonym_form;
 use docent_types::schema::{AttributeSchema, AttributeTypes};
 use docent_types::store_row::{STORE_CODE, validate_store_row};
@@ -76,6 +77,11 @@ pub trait ImportRecord: Send + 'static {
     fn is_removal(&self) -> bool {
         false
     }
+
+    /// Returns the free-form fields that describe a person, if the record has any.
+    fn personal_fields(&mut self) -> Option<PersonalFields<'_>> {
+        None
+    }
 }
 
 fn list_bytes(texts: &[String]) -> usize {
@@ -100,6 +106,10 @@ impl ImportRecord for v1::Event {
     fn is_removal(&self) -> bool {
         crate::orders::is_removal(self)
     }
+
+    fn personal_fields(&mut self) -> Option<PersonalFields<'_>> {
+        Some(PersonalFields { kind: PersonalFieldKind::Context, person: &self.user_id, values: &mut self.context })
+    }
 }
 
 impl ImportRecord for v1::Item {
@@ -114,6 +124,11 @@ impl ImportRecord for v1::User {
         let ids = self.user_id.len() + self.merged_into.len() + list_bytes(&self.merged) + list_bytes(&self.blocks);
         size_of::<Self>() + ids + map_bytes(&self.attributes)
     }
+
+    fn personal_fields(&mut self) -> Option<PersonalFields<'_>> {
+        let kind = PersonalFieldKind::UserAttributes;
+        Some(PersonalFields { kind, person: &self.user_id, values: &mut self.attributes })
+    }
 }
 
 impl<T: ImportEntity> ImportRecord for EntityUpdate<T> {
@@ -124,6 +139,10 @@ impl<T: ImportEntity> ImportRecord for EntityUpdate<T> {
 
     fn ordering_key(&self) -> Option<&str> {
         Some(self.record.id())
+    }
+
+    fn personal_fields(&mut self) -> Option<PersonalFields<'_>> {
+        self.record.personal_fields()
     }
 }
 

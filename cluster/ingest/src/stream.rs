@@ -13,6 +13,7 @@ use crate::json::{self, JsonObject};
 use crate::lines::MAX_LINE_BYTES;
 use crate::object_mapper::{EventFormat, MappedEvent, ObjectMapper};
 use crate::orders::{ORDER_FIELDS, OrderMessageReader, maps_orders};
+use crate::personal_data::PersonalDataFilter;
 use crate::row::{EntityUpdate, ImportEntity, ImportRecord, RejectReason, warn_if_float_id};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::{Event, Item, User};
@@ -60,7 +61,11 @@ pub trait StreamReader: Send + Sync + 'static {
 
     /// Makes the reader convert attributes to the types that the cluster's schema declares, and reject what does not
     /// fit.
-    fn set_attribute_schema(&mut self, _attributes: AttributeSchema) {}
+    fn set_attribute_schema(&mut self, attributes: AttributeSchema);
+
+    /// Returns the filter that records must pass before they are stored. It is not part of [`Self::read`], because one
+    /// message does not show that a value is nearly unique.
+    fn personal_data_filter(&mut self) -> &mut PersonalDataFilter;
 
     /// Returns a shared handle to the warnings collected while reading.
     fn warnings(&self) -> ImportWarnings;
@@ -71,6 +76,7 @@ pub struct EventStreamReader {
     format: StreamFormat,
     mapper: ObjectMapper,
     orders: OrderMessageReader,
+    personal_data: PersonalDataFilter,
 }
 
 impl EventStreamReader {
@@ -83,7 +89,8 @@ impl EventStreamReader {
             columns::check_map(&format.map, &columns::EVENT_FIELDS)?;
         }
         let mapper = format.mapper();
-        Ok(EventStreamReader { orders: OrderMessageReader::new(mapper.clone()), mapper, format })
+        let personal_data = PersonalDataFilter::new(AttributeTypes::new(), mapper.warnings.clone());
+        Ok(EventStreamReader { orders: OrderMessageReader::new(mapper.clone()), personal_data, mapper, format })
     }
 
     /// Fills in what an event of a message lacks, and validates it.
@@ -139,6 +146,14 @@ impl StreamReader for EventStreamReader {
         &event.event_id
     }
 
+    fn set_attribute_schema(&mut self, attributes: AttributeSchema) {
+        self.personal_data.declared = attributes.users;
+    }
+
+    fn personal_data_filter(&mut self) -> &mut PersonalDataFilter {
+        &mut self.personal_data
+    }
+
     fn warnings(&self) -> ImportWarnings {
         self.mapper.warnings.clone()
     }
@@ -165,6 +180,7 @@ pub struct EntityStreamReader<T> {
     format: StreamFormat,
     mapper: ObjectMapper,
     attribute_types: AttributeTypes,
+    personal_data: PersonalDataFilter,
     read_entity: fn(&ObjectMapper, JsonObject) -> Result<EntityUpdate<T>, RejectReason>,
     validate: fn(&T) -> Result<Option<&'static str>, RejectReason>,
 }
@@ -174,8 +190,10 @@ impl EntityStreamReader<Item> {
     /// The format's `map` names a field that items do not have.
     pub fn for_items(format: StreamFormat) -> Result<Self> {
         columns::check_map(&format.map, &columns::ITEM_FIELDS)?;
+        let mapper = format.mapper();
         Ok(EntityStreamReader {
-            mapper: format.mapper(),
+            personal_data: PersonalDataFilter::new(AttributeTypes::new(), mapper.warnings.clone()),
+            mapper,
             format,
             attribute_types: AttributeTypes::new(),
             read_entity: ObjectMapper::read_item,
@@ -189,8 +207,10 @@ impl EntityStreamReader<User> {
     /// The format's `map` names a field that users do not have.
     pub fn for_users(format: StreamFormat) -> Result<Self> {
         columns::check_map(&format.map, &columns::USER_FIELDS)?;
+        let mapper = format.mapper();
         Ok(EntityStreamReader {
-            mapper: format.mapper(),
+            personal_data: PersonalDataFilter::new(AttributeTypes::new(), mapper.warnings.clone()),
+            mapper,
             format,
             attribute_types: AttributeTypes::new(),
             read_entity: ObjectMapper::read_user,
@@ -232,7 +252,12 @@ impl<T: ImportEntity + Sync> StreamReader for EntityStreamReader<T> {
     }
 
     fn set_attribute_schema(&mut self, attributes: AttributeSchema) {
+        self.personal_data.declared = attributes.users.clone();
         self.attribute_types = T::attribute_types(attributes);
+    }
+
+    fn personal_data_filter(&mut self) -> &mut PersonalDataFilter {
+        &mut self.personal_data
     }
 
     fn warnings(&self) -> ImportWarnings {

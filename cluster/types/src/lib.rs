@@ -23,6 +23,7 @@
 //! | [`guest`] | user ids that stand for no single person |
 //! | [`goal`] | the outcome at which lists aim |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
+//! | [`personal_data`] | the attributes and the context that identify people |
 //! | [`query`], [`context`] | recommendation requests and responses |
 //! | [`ranker_examples`] | the export of the ranker's training examples |
 //! | [`reason`] | the main reason for an item's place in a list |
@@ -107,6 +108,7 @@ pub mod model_updates;
 pub mod order_line;
 pub mod order_owner;
 pub mod packed_impressions;
+pub mod personal_data;
 pub mod placement;
 pub mod product;
 pub mod pseudonym;

@@ -38,6 +38,7 @@ pub async fn preview_attributes<T: ImportEntity, S: ImportSource<Record = Entity
     let mut converter =
         AttributeConverter::for_records(declared.clone(), records, timestamp_parser.clone(), source.warnings());
     source.set_transform(Box::new(move |update| converter.convert_and_check(update)));
+    source.leave_out_personal_data(declared.clone());
 
     let first_id = source.preview_records().next().map(|update| update.record.id().to_owned());
     if let Some(id) = first_id {

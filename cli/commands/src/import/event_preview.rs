@@ -34,6 +34,9 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
     report: &mut ImportReport,
 ) -> Result<PreviewedSource<S>> {
     let mut source = PreviewedSource::read(source, PREVIEW_EVENTS)?;
+    // A dry run works without a cluster, and a real import will report the failure when it sends.
+    let schema = fetch_schema(cluster).await.ok();
+    source.leave_out_personal_data(schema.as_ref().map(|schema| schema.attributes.users.clone()).unwrap_or_default());
     let first_event = source.preview_records().next().map(describe_event);
     if let Some(description) = first_event {
         source.add_plan_note(&format!("the first event: {description}"));
@@ -43,7 +46,7 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
     }
     // This comes before a scale is declared, so that a misread file leaves no trace in the schema.
     let events: Vec<&Event> = source.preview_records().collect();
-    let (notes, doubts) = check_events(&events, plan, cluster, report.has_unsent_items).await;
+    let (notes, doubts) = check_events(&events, plan, schema, cluster, report.has_unsent_items).await;
     for note in &notes {
         source.add_plan_note(note);
     }
@@ -78,6 +81,7 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
 async fn check_events(
     events: &[&Event],
     plan: Option<&ReadingPlan>,
+    schema: Option<Schema>,
     cluster: &ClusterClient,
     has_unsent_items: bool,
 ) -> (Vec<String>, Vec<DoubtfulReading>) {
@@ -85,8 +89,7 @@ async fn check_events(
     if events.is_empty() {
         return (Vec::new(), doubts);
     }
-    // A dry run works without a cluster, and a real import will report the failure when it sends.
-    let Ok(schema) = fetch_schema(cluster).await else {
+    let Some(schema) = schema else {
         let meaning = check_meaning(events, &Schema::default());
         doubts.extend(meaning.doubt);
         doubts.extend(plan.and_then(|plan| check_reversals(events, &Schema::default(), plan)));

@@ -12,7 +12,9 @@ use crate::error::IngestError;
 use crate::feeds;
 use crate::file::InputFile;
 use crate::messages::pluralize;
+use crate::orders::line_events;
 use crate::orders::{CatalogMatcher, OrderLineSource, OrderRow, is_removal};
+use crate::personal_data::PersonalDataFilter;
 use crate::plausibility::{CONFIRM_FLAG, CatalogProbe, DoubtfulReading, check_meaning};
 use crate::preview::MAX_PREVIEW_BYTES;
 use crate::properties::PropertyTableSource;
@@ -385,15 +387,21 @@ impl PreviewBuilder<'_> {
     fn sample_events(&mut self, mut source: impl ImportSource<Record = Event>) {
         let mut rows = self.read_sample(&mut source, PREVIEW_EVENTS);
         EventTypeMapper::new(self.schema).map_rows(&mut rows, &source.warnings());
+        self.personal_data_filter(&source).apply_to_rows(&mut rows);
         let events = self.summarize(&source, rows);
         self.describe_events(events);
     }
 
     fn sample_orders(&mut self, mut source: OrderLineSource) {
         self.order_rows = self.read_sample(&mut source, PREVIEW_EVENTS);
+        self.personal_data_filter(&source).apply(line_events(&mut self.order_rows));
         let lines = self.summarize(&source, self.order_rows.clone());
         let events = lines.into_iter().flatten().map(|line| line.event);
         self.describe_events(events.filter(|event| !is_removal(event)).collect());
+    }
+
+    fn personal_data_filter(&self, source: &impl ImportSource) -> PersonalDataFilter {
+        PersonalDataFilter::new(self.schema.attributes.users.clone(), source.warnings())
     }
 
     fn describe_events(&mut self, events: Vec<Event>) {
@@ -443,7 +451,8 @@ impl PreviewBuilder<'_> {
         );
         let formats = converter.formats();
 
-        let rows = converter.convert_rows(rows);
+        let mut rows = converter.convert_rows(rows);
+        self.personal_data_filter(&source).apply_to_rows(&mut rows);
         let updates = self.summarize(&source, rows);
         self.has_store_rows = updates.iter().any(|update| update.store_code.is_some());
         let descriptions = describe_attribute_types(updates.iter().map(|update| &update.record), &declared);

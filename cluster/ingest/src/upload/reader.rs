@@ -12,7 +12,8 @@ use crate::feeds;
 use crate::file::InputFile;
 use crate::item_files::ItemSource;
 use crate::nested::MAX_LIST_ELEMENTS;
-use crate::orders::{CurrentOrder, OrderLineSource, OrderRow};
+use crate::orders::{CurrentOrder, OrderLineSource, OrderRow, line_events};
+use crate::personal_data::{IdentifyingFields, PersonalDataFilter};
 use crate::properties::PropertyTableSource;
 use crate::row::{EntityUpdate, ImportEntity, ImportSource, MAX_BATCH_BYTES, SourceRow};
 use crate::type_mapping::EventTypeMapper;
@@ -20,6 +21,7 @@ use crate::warnings::ImportWarnings;
 use bytes::Bytes;
 use docent_api::uploads::{ImportKind, MAX_CHUNK_BYTES, UploadFormat};
 use docent_proto::v1::{Event, Item, User};
+use docent_types::codec::FieldSince36;
 use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::schema::Schema;
 use docent_types::{Error, Result};
@@ -54,6 +56,9 @@ pub struct UploadReader {
     pub(super) attribute_formats: AttributeFormats,
     /// The order that the next chunk may continue.
     order: CurrentOrder,
+    /// A node of an older release rejects a cursor that has any, and so cannot import them.
+    #[serde(with = "FieldSince36::<12>")]
+    identifying_fields: IdentifyingFields,
 }
 
 /// The rows of one chunk, with their line numbers in the file.
@@ -163,6 +168,7 @@ impl UploadReader {
             file_hash: None,
             attribute_formats: AttributeFormats::default(),
             order: CurrentOrder::default(),
+            identifying_fields: IdentifyingFields::new(),
         })
     }
 
@@ -214,7 +220,7 @@ impl UploadReader {
         let source =
             UploadSource::open(&self.layout, self.kind, input.clone(), schema, now_ms).map_err(to_api_error)?;
         let text = ChunkText { input, data: &data, warnings };
-        Ok(match source {
+        let mut rows = match source {
             UploadSource::CsvEvents(source) => UploadRows::Events(self.read_events(source, &text, schema)?),
             UploadSource::JsonlEvents(source) => UploadRows::Events(self.read_events(source, &text, schema)?),
             UploadSource::Orders(mut source) => {
@@ -225,7 +231,18 @@ impl UploadReader {
             }
             UploadSource::Items(source) => UploadRows::Items(self.read_entities(source, &text, schema)?),
             UploadSource::Users(source) => UploadRows::Users(self.read_entities(source, &text, schema)?),
-        })
+        };
+
+        let mut filter = PersonalDataFilter::new(schema.attributes.users.clone(), warnings.clone())
+            .with_known_fields(std::mem::take(&mut self.identifying_fields));
+        match &mut rows {
+            UploadRows::Events(rows) => filter.apply_to_rows(rows),
+            UploadRows::Orders(rows) => filter.apply(line_events(rows)),
+            UploadRows::Users(rows) => filter.apply_to_rows(rows),
+            UploadRows::Items(_) => {}
+        }
+        self.identifying_fields = filter.into_known_fields();
+        Ok(rows)
     }
 
     /// Returns the text to read from the data of a request.

@@ -285,3 +285,18 @@ fn a_doubtful_reading_is_a_problem_until_it_is_corrected_or_confirmed() {
         assert!(settled.problem.is_none() && settled.notes.join("\n").contains(meaning), "{settled:?}");
     }
 }
+
+#[test]
+fn names_are_left_out_of_an_upload_up_to_its_last_short_chunk() {
+    let rows = (0..41).map(|number| format!("u{number:02},DE,Miller{number:02}\n"));
+    let content = format!("user_id,country,x\n{}", String::from_iter(rows));
+    let warnings = ImportWarnings::default();
+    let row_bytes = "u00,DE,Miller00\n".len();
+    for chunk in upload(content.as_bytes(), json!({ "kind": "users" }), 20 * row_bytes, &warnings).unwrap() {
+        let UploadRows::Users(rows) = chunk else { panic!("{chunk:?} has no users") };
+        for row in rows {
+            assert_eq!(Vec::from_iter(row.record.unwrap().record.attributes.into_keys()), ["country"]);
+        }
+    }
+    assert!(warnings.counts().iter().any(|(warning, lines)| warning.starts_with("x is left out") && *lines == 41));
+}

@@ -1,6 +1,7 @@
 //! Exports stored data as streams of pages, with the ids in the form that the caller may see.
 
 mod examples;
+pub(crate) mod personal_data;
 
 pub use examples::ExportedExamples;
 
@@ -21,6 +22,7 @@ use docent_types::user::User;
 use docent_types::{Keyspace, Result, UserId};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
+use personal_data::{PersonalPage, without_identifiers};
 
 /// A page of user or item vectors from one model version.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,6 +52,11 @@ impl<'a> ExportHandlers<'a> {
         Self { gateway }
     }
 
+    /// Removes the values that identify people, unless the caller gets plain ids too.
+    fn for_caller<P: PersonalPage>(self, pages: PageStream<P>) -> PageStream<P> {
+        if self.gateway.is_pseudonymous() { without_identifiers(pages) } else { pages }
+    }
+
     /// Streams all stored events, or only those of one `import`.
     ///
     /// # Errors
@@ -69,7 +76,7 @@ impl<'a> ExportHandlers<'a> {
                 ExportPage::Events(events) => ids.present_events(events),
                 _ => Err(unexpected_page_error()),
             });
-            Ok(events.boxed())
+            Ok(self.for_caller(events.boxed()))
         })
     }
 
@@ -87,7 +94,7 @@ impl<'a> ExportHandlers<'a> {
                 ExportPage::Users(users) => ids.present_users(users),
                 _ => Err(unexpected_page_error()),
             });
-            Ok(users.boxed())
+            Ok(self.for_caller(users.boxed()))
         })
     }
 
@@ -131,7 +138,8 @@ impl<'a> ExportHandlers<'a> {
                 Ok(StoredRecommendationPage { user_id: ids.present_user_id(&user_id)?, recommendations })
             });
             // An empty page would reveal the id of a user who opted out.
-            Ok(presented.try_filter(|page| std::future::ready(!page.recommendations.is_empty())).boxed())
+            Ok(self
+                .for_caller(presented.try_filter(|page| std::future::ready(!page.recommendations.is_empty())).boxed()))
         })
     }
 

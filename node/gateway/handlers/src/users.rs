@@ -8,6 +8,7 @@ mod export;
 mod purges;
 mod vectors;
 
+use crate::exports::personal_data::remove_identifiers;
 use crate::listing::{PageReader, USER_LISTING};
 use docent_api::operations::Operation;
 use docent_api::purges::DeleteUserResponse;
@@ -32,6 +33,7 @@ use docent_types::event::Event;
 use docent_types::limits::{MAX_BATCH_SIZE, MAX_STORED_RECOMMENDATIONS};
 use docent_types::listing::{Page, PageRequest};
 use docent_types::merge::MergeCounts;
+use docent_types::personal_data::PersonalDataDetector;
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::check_attributes;
 use docent_types::user::{Consent, User, UserChange, UserProfile, validate_blocks};
@@ -285,7 +287,11 @@ impl<'a> UserHandlers<'a> {
                 .gateway
                 .admit(Operation::ListUsers, PageReader::new(self.gateway).read_page(USER_LISTING, request))
                 .await?;
-            Ok(Page { entries: self.gateway.id_translator().present_users(page.entries)?, ..page })
+            let mut entries = self.gateway.id_translator().present_users(page.entries)?;
+            if self.gateway.is_pseudonymous() {
+                remove_identifiers(&mut PersonalDataDetector::for_export(), std::slice::from_mut(&mut entries));
+            }
+            Ok(Page { entries, ..page })
         })
     }
 

@@ -1,8 +1,10 @@
-//! Tracks the periods during which items are available. Serving treats an item outside its period as taken down.
+//! Tracks the periods during which items are available. Serving treats an item outside its period as taken down,
+//! and likewise a stub beside a whole catalog.
 //!
 //! The Raft log does not record these changes. Each replica adjusts the log's effects by its own clock, and
 //! produces further effects as time passes.
 
+use crate::stubs::StubTracker;
 use docent_shard::ApplyEffects;
 use docent_types::ItemId;
 use docent_types::item::ItemState;
@@ -20,6 +22,7 @@ pub struct AvailabilityTracker {
     windows: BTreeMap<ItemId, AvailabilityWindow>,
     /// Upcoming changes of availability, ordered by time.
     upcoming_changes: BTreeSet<(i64, ItemId)>,
+    pub(crate) stubs: StubTracker,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +59,8 @@ impl AvailabilityTracker {
     /// Records an item's period of availability. Returns true if the item may be shown now.
     pub fn upsert_item(&mut self, state: &ItemState) -> bool {
         let item = &state.item;
-        self.remove_item(&item.item_id);
+        self.remove_window(&item.item_id);
+        self.stubs.upsert_item(state);
         let window = AvailabilityWindow {
             from_ms: item.effective_available_from_ms(),
             until_ms: item.expires_ms,
@@ -68,7 +72,7 @@ impl AvailabilityTracker {
             }
             self.windows.insert(item.item_id.clone(), window);
         }
-        !state.is_taken_down && window.is_available(self.now_ms)
+        !state.is_taken_down && window.is_available(self.now_ms) && !self.stubs.hides(&item.item_id)
     }
 
     /// Returns the time to which the tracker has advanced, in Unix milliseconds.
@@ -77,6 +81,11 @@ impl AvailabilityTracker {
     }
 
     pub(crate) fn remove_item(&mut self, id: &ItemId) {
+        self.remove_window(id);
+        self.stubs.remove_item(id);
+    }
+
+    fn remove_window(&mut self, id: &ItemId) {
         if let Some(window) = self.windows.remove(id) {
             for time_ms in window.change_times() {
                 self.upcoming_changes.remove(&(time_ms, id.clone()));
@@ -87,12 +96,13 @@ impl AvailabilityTracker {
     /// Rewrites the changes that a command made, so that items outside their period of availability are reported as
     /// hidden.
     pub fn adjust_effects<'a>(&mut self, effects: &'a ApplyEffects) -> Cow<'a, ApplyEffects> {
-        for id in &effects.items_deleted {
+        for id in effects.items_deleted.iter().chain(&effects.items_forgotten) {
             self.remove_item(id);
         }
         let visibility: Vec<bool> = effects.items_upserted.iter().map(|state| self.upsert_item(state)).collect();
         for (ids, is_taken_down) in [(&effects.items_taken_down, true), (&effects.items_restored, false)] {
             for id in ids {
+                self.stubs.set_taken_down(id, is_taken_down);
                 if let Some(window) = self.windows.get_mut(id) {
                     window.is_taken_down = is_taken_down;
                 }
@@ -117,9 +127,9 @@ impl AvailabilityTracker {
         Cow::Owned(adjusted)
     }
 
-    /// Returns true if the item is outside its period of availability now.
+    /// Returns true if the item is outside its period of availability now, or is a hidden stub.
     fn is_unavailable(&self, id: &ItemId) -> bool {
-        self.windows.get(id).is_some_and(|window| !window.is_available(self.now_ms))
+        self.stubs.hides(id) || self.windows.get(id).is_some_and(|window| !window.is_available(self.now_ms))
     }
 
     /// Advances to `now_ms` (milliseconds since 1970), and returns the items that became available or expired, in the

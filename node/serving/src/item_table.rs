@@ -142,6 +142,7 @@ impl ItemTable {
             self.remove_from_products(id);
         }
         scan_deleted_items(view, slots, &mut |id| self.set_status(&id, ItemStatus::Deleted))?;
+        self.review_stubs(&mut self.availability.lock());
 
         let item_numbers = self.filter_evaluator.items_in_slots(slots.into(), self.hasher);
         self.filter_evaluator.facets_mut().remove_store_rows(&item_numbers);
@@ -237,10 +238,18 @@ impl ItemTable {
         let mut availability = docent_runtime::threads::block_in_place_if(is_contended, || self.availability.lock());
         let effects = availability.advance_to(now_ms);
         self.apply_adjusted_effects(&[Cow::Owned(effects)], SlotSet::ALL);
+        self.review_stubs(&mut availability);
         self.popularity.write().set_time(now_ms);
         drop(availability);
         self.update_unliked();
         self.search_cache.remove_expired();
+    }
+
+    /// Hides or shows all stubs, if the catalog has become whole or has stopped being so.
+    fn review_stubs(&self, availability: &mut AvailabilityTracker) {
+        if let Some(effects) = availability.stubs.review(self.visible_count(SlotSet::ALL)) {
+            self.apply_adjusted_effects(&[Cow::Owned(effects)], SlotSet::ALL);
+        }
     }
 
     /// Returns the size of the cached results of searches.

@@ -17,6 +17,7 @@
 //! | `facets`, `tag_index`, `title_terms`, [`filter_evaluator`] | indexes of item metadata, and filter evaluation |
 //! | [`titles`] | the look-up of items by the words of their titles |
 //! | [`availability`] | the periods during which items may be shown |
+//! | `stubs` | whether lists have the items that only events have named |
 //! | [`products`] | the variants of products, and models that were trained on products |
 //! | [`models`] | the model versions that this node has loaded |
 //! | [`active_users`] | the state of each active user, which new events update |
@@ -46,6 +47,7 @@ mod search_cache;
 pub mod shard_popularity;
 pub mod slot_set;
 mod store_index;
+mod stubs;
 mod tag_index;
 mod title_terms;
 pub mod titles;

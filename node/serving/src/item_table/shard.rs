@@ -102,6 +102,7 @@ impl ItemShardHandle {
         if self.is_loaded() {
             let adjusted: Vec<_> = effects.iter().map(|effect| availability.adjust_effects(effect)).collect();
             self.table.apply_adjusted_effects(&adjusted, self.slots());
+            self.table.review_stubs(&mut availability);
         }
     }
 

@@ -77,6 +77,8 @@ pub struct UserSideFeatures {
     pub is_unnamed: bool,
     /// True for an unnamed user who is also a newcomer.
     pub is_unproven: bool,
+    /// The [types](EventDetails::event_type) of which the user has likes that are all the claims of pages, sorted.
+    pub claimed_types: Vec<u8>,
     /// Sorted by fingerprint. The claims of pages are left out.
     pub bad_ratings: Vec<BadRating>,
     /// True for a newcomer with bad ratings.

@@ -18,7 +18,10 @@ pub const RECENT_LIKES_METRIC_PREFIX: &str = "recent_likes.";
 /// The metric with the number of recent purchases that a backend has reported. A version has it only if they are enough
 /// to bound the weight of unnamed visitors (decision 0179).
 pub const REPORTED_PURCHASES_METRIC: &str = "reported_purchases";
-/// The cluster format from which jobs report that metric. Older nodes cannot decode the counts of unnamed visitors.
+/// The metric with the [`OutcomeLevel`] of the goal, counted from 0. A version has it only if its recent likes, which
+/// include the claims of pages, suggest another goal than those that a backend has reported.
+pub const GOAL_LEVEL_METRIC: &str = "goal_level";
+/// The cluster format from which jobs report [`REPORTED_PURCHASES_METRIC`]. Older nodes cannot decode the counts of unnamed visitors.
 pub const REPORTED_PURCHASES_FORMAT: u8 = 35;
 /// The cluster format from which popularity counts goals and their stores. Older nodes cannot decode those counts.
 pub const GOAL_COUNTS_FORMAT: u8 = 35;
@@ -134,6 +137,15 @@ impl EventTypeRoles {
         roles
     }
 
+    /// Replaces the goal by the one that a job has chosen, if any. A declared goal stays.
+    #[must_use]
+    pub fn with_chosen_goal(self, chosen: Option<OutcomeLevel>) -> EventTypeRoles {
+        match chosen {
+            Some(goal_level) if self.goal_level != OutcomeLevel::DeclaredGoal => EventTypeRoles { goal_level, ..self },
+            _ => self,
+        }
+    }
+
     /// Returns true if a like of this type reaches the goal.
     pub fn is_goal(&self, schema: &Schema, event_type: &str) -> bool {
         schema.outcome_level(event_type) >= self.goal_level
@@ -146,6 +158,16 @@ impl EventTypeRoles {
 }
 
 impl RegisteredModel {
+    fn event_roles(&self, schema: &Schema) -> EventTypeRoles {
+        let levels = [OutcomeLevel::Engagement, OutcomeLevel::Preference, OutcomeLevel::Purchase];
+        let chosen = self.metrics.get(GOAL_LEVEL_METRIC).and_then(|level| levels.get(*level as usize).copied());
+        let has_reported_orders = self.metrics.contains_key(REPORTED_PURCHASES_METRIC);
+        EventTypeRoles {
+            has_reported_orders,
+            ..EventTypeRoles::new(schema, &self.recent_likes()).with_chosen_goal(chosen)
+        }
+    }
+
     fn recent_likes(&self) -> BTreeMap<&str, u64> {
         let metrics = self.metrics.range::<str, _>((Bound::Included(RECENT_LIKES_METRIC_PREFIX), Bound::Unbounded));
         metrics
@@ -157,11 +179,10 @@ impl RegisteredModel {
 impl CollectionState {
     /// Returns the roles of the event types under the live version.
     pub fn event_roles(&self) -> EventTypeRoles {
-        let model = self.live_model();
-        let mut roles =
-            EventTypeRoles::new(&self.schema, &model.map(RegisteredModel::recent_likes).unwrap_or_default());
-        roles.has_reported_orders = model.is_some_and(|model| model.metrics.contains_key(REPORTED_PURCHASES_METRIC));
-        roles
+        match self.live_model() {
+            Some(model) => model.event_roles(&self.schema),
+            None => EventTypeRoles::new(&self.schema, &BTreeMap::new()),
+        }
     }
 
     /// Names the goal at which lists aim while a version is live, or returns `None` if its job counted no likes.
@@ -170,7 +191,7 @@ impl CollectionState {
         if recent_likes.is_empty() {
             return None;
         }
-        let roles = EventTypeRoles::new(&self.schema, &recent_likes);
+        let roles = model.event_roles(&self.schema);
         let names = Vec::from_iter(recent_likes.into_keys().filter(|name| roles.is_goal(&self.schema, name)));
         Some(match &self.schema.goal {
             Some(goal) if names.is_empty() => format!("goal: {goal}, but the job found no recent event of that type"),

@@ -26,7 +26,7 @@ use docent_types::schema::Schema;
 use docent_types::{Keyspace, Slot, SlotRange, UserId};
 use event_details::EventDetailsEncoder;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 /// The aggregate of a user's positive events on one item.
@@ -336,6 +336,7 @@ impl TrainingUserBuilder {
         let is_customer = events.iter().any(|like| like.fields.is_purchase && !like.fields.is_from_browser);
         let is_unnamed = events.iter().all(|like| like.fields.is_from_browser);
         let is_unproven = is_unnamed && depth != HistoryDepth::Established;
+        let claimed_types = claimed_types(events);
         let is_new_rater = !bad_ratings.is_empty() && depth != HistoryDepth::Established;
         let mut positives = Vec::with_capacity(events.len());
         let mut repeated_events = Vec::new();
@@ -369,6 +370,7 @@ impl TrainingUserBuilder {
             repeated_events,
             is_unnamed,
             is_unproven,
+            claimed_types,
             bad_ratings,
             is_new_rater,
         };
@@ -381,6 +383,16 @@ impl TrainingUserBuilder {
             is_customer,
         }))
     }
+}
+
+/// See [`UserSideFeatures::claimed_types`].
+fn claimed_types(likes: &[TrainingEvent]) -> Vec<u8> {
+    let claims = likes.iter().filter(|like| like.fields.is_from_browser);
+    let mut types: BTreeSet<u8> = claims.map(|like| like.fields.details.event_type).collect();
+    for like in likes.iter().filter(|like| !like.fields.is_from_browser) {
+        types.remove(&like.fields.details.event_type);
+    }
+    types.into_iter().collect()
 }
 
 fn depth_evidence(like: &TrainingEvent) -> DepthEvidence {

@@ -172,6 +172,11 @@ impl UserTimeline {
         self.side_features.as_ref().is_some_and(|features| features.is_unnamed)
     }
 
+    /// Returns true if only pages have reported the user's likes of this type.
+    pub fn is_claimed(&self, event_type: u8) -> bool {
+        self.side_features.as_ref().is_some_and(|features| features.claimed_types.contains(&event_type))
+    }
+
     /// See [`UserSideFeatures::is_unproven`].
     pub fn is_unproven(&self) -> bool {
         self.side_features.as_ref().is_some_and(|features| features.is_unproven)

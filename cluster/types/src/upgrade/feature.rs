@@ -5,6 +5,10 @@ use crate::metadata::ClusterMetadata;
 /// A behaviour that needs a field or a variant which not every readable format has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
+    /// Jobs mark the pairs of items that only one user has, and searches for browsers do without them.
+    PublicAnonymity,
+    /// Jobs choose the goal from the likes that a backend has reported.
+    ReportedGoal,
     /// A user's record keeps the periods in which they had opted out of collection.
     OptOutPeriods,
     /// A deleted variant keeps the name of its product.
@@ -21,7 +25,9 @@ impl Feature {
     /// Returns the first format in which members may use the feature.
     pub const fn format(self) -> u8 {
         match self {
-            Feature::OptOutPeriods
+            Feature::PublicAnonymity
+            | Feature::ReportedGoal
+            | Feature::OptOutPeriods
             | Feature::DeletedVariantProducts
             | Feature::ActionPreconditions
             | Feature::LastingRollbacks

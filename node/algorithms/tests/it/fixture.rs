@@ -283,6 +283,7 @@ impl DatasetView {
         let side_features = UserSideFeatures {
             is_unnamed: false,
             is_unproven: false,
+            claimed_types: Vec::new(),
             attribute_features: user.attributes(),
             contexts: contexts.collect(),
             repeated_events: Vec::new(),

@@ -53,10 +53,10 @@ impl OrderSample {
         let mut views = Vec::new();
         for positive in user.timeline.all_positives() {
             for event in user.timeline.item_events(positive, |positive| fingerprint(user.item_id(positive.item))) {
-                if event_types.of(&event).is_purchase {
-                    purchases.push(event);
-                } else {
+                if !event_types.of(&event).is_purchase {
                     views.push(event);
+                } else if !user.timeline.is_claimed(event.details.event_type) {
+                    purchases.push(event);
                 }
             }
         }
@@ -133,6 +133,8 @@ impl CompositeWorker {
         }
         let users = self.session.users()?;
         let event_types = EventTypeTable::new(&self.session.item_input()?.schema());
+        // An ancillary item leaves all lists, which invented visitors must not bring about.
+        let only_named = self.pull_recent_likes().await?.are_users_named;
         let results = self.results.clone();
         let work = move || {
             for (virtual_worker, rows) in &users.side.virtual_workers {
@@ -141,7 +143,9 @@ impl CompositeWorker {
                     if sample.is_full() {
                         break;
                     }
-                    sample.add_user(TimelineView::from_decoded(&users.side, &timeline), &event_types);
+                    if !(only_named && timeline.is_unnamed()) {
+                        sample.add_user(TimelineView::from_decoded(&users.side, &timeline), &event_types);
+                    }
                 }
                 let encoded = wire::encode(&sample);
                 results.lock().blobs.insert(CompositeBlob::OrderSample(*virtual_worker), encoded.into());

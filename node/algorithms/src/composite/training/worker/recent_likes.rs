@@ -11,9 +11,11 @@ use docent_placement::hash::fingerprint;
 use docent_train::timeline::{TimelineEvent, UserTimelines};
 use docent_train::{TrainError, wire};
 use docent_types::goal::{
-    EventTypeRoles, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX, REPORTED_PURCHASES_FORMAT, REPORTED_PURCHASES_METRIC,
+    EventTypeRoles, GOAL_LEVEL_METRIC, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX, REPORTED_PURCHASES_FORMAT,
+    REPORTED_PURCHASES_METRIC,
 };
 use docent_types::schema::Schema;
+use docent_types::upgrade::Feature;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -23,6 +25,10 @@ const MIN_RECENT_WEEKS: usize = 5;
 const MIN_RECENT_LIKES: u64 = 20_000;
 /// A backend counts as reporting orders from this many recent purchases on, so that a few tests change nothing.
 const MIN_REPORTED_PURCHASES: u64 = 20;
+/// Without orders, the users whom a backend has named speak for the site from this many recent likes on.
+const MIN_NAMED_LIKES: u64 = 100;
+/// Fewer reported likes than this among more claims are a test, and choose no goal.
+const MIN_REPORTED_LIKES: u64 = 20;
 /// An event that never leads to the goal still says a little about its user's taste.
 const MIN_GOAL_WEIGHT: f32 = 0.05;
 
@@ -38,12 +44,15 @@ struct LikeGroupKey {
 
 type GroupCounts = BTreeMap<LikeGroupKey, u64>;
 
-/// The content of [`CompositeBlob::LikesByType`]. Before [`REPORTED_PURCHASES_FORMAT`], the blob has only `all`.
+/// The content of [`CompositeBlob::LikesByType`]. It has `named` from [`REPORTED_PURCHASES_FORMAT`] on, and `reported`
+/// with [`Feature::ReportedGoal`].
 #[derive(Default, Serialize, Deserialize)]
 struct LikeCounts {
     all: GroupCounts,
     /// The likes of the users whom a backend has named.
     named: GroupCounts,
+    /// Those of them whose type the backend has reported for their user.
+    reported: Option<GroupCounts>,
 }
 
 fn add_counts(sum: &mut GroupCounts, counts: GroupCounts) {
@@ -55,6 +64,7 @@ fn add_counts(sum: &mut GroupCounts, counts: GroupCounts) {
 fn count_likes(timelines: &UserTimelines, schema: &Schema) -> LikeCounts {
     let levels = Vec::from_iter(schema.types.keys().map(|name| schema.outcome_level(name)));
     let mut counts = LikeCounts::default();
+    let mut reported = GroupCounts::new();
     let mut events = Vec::new();
     for user in timelines.users.iter().filter(|user| !user.is_unproven()) {
         for positive in user.all_positives() {
@@ -66,10 +76,13 @@ fn count_likes(timelines: &UserTimelines, schema: &Schema) -> LikeCounts {
                 if !user.is_unnamed() {
                     *counts.named.entry(group).or_default() += 1;
                 }
+                if !user.is_claimed(event_type) {
+                    *reported.entry(group).or_default() += 1;
+                }
             }
         }
     }
-    counts
+    LikeCounts { reported: Some(reported), ..counts }
 }
 
 /// One user's likes of one item and one type, which count once.
@@ -101,26 +114,56 @@ fn outcomes_by_type(likes: &mut [TimelineEvent], levels: &[OutcomeLevel]) -> Vec
     groups
 }
 
-/// The recent likes of the users who choose the goal.
+/// The recent likes of the users who speak for the site.
+#[derive(Default)]
 pub(super) struct RecentLikeCounts {
     groups: Vec<(LikeGroupKey, u64)>,
     /// See [`REPORTED_PURCHASES_METRIC`].
     pub(super) reported_purchases: Option<u64>,
+    /// True if those are only the users whom a backend has named.
+    pub(super) are_users_named: bool,
+    /// See [`GOAL_LEVEL_METRIC`].
+    chosen_goal: Option<OutcomeLevel>,
 }
 
 impl RecentLikeCounts {
-    /// Selects the likes of named users if a backend reports orders, and otherwise those of all users.
+    /// Selects the likes of named users if a backend reports orders or enough other likes, and otherwise those of all
+    /// users. Only reported likes choose the goal.
     fn new(counts: LikeCounts, schema: &Schema) -> RecentLikeCounts {
         let all = RecentLikeCounts::select(counts.all);
         let first_week = all.groups.last().map_or(0, |(group, _)| group.week);
-        let groups = counts.named.into_iter().filter(|(group, _)| group.week >= first_week).collect();
-        let named = RecentLikeCounts { groups, reported_purchases: None };
-        let likes = named.by_type(schema, OutcomeLevel::Engagement).into_iter();
-        let purchases: u64 = likes.filter(|(name, _)| schema.is_purchase(name)).map(|(_, count)| count).sum();
-        if purchases < MIN_REPORTED_PURCHASES {
-            return all;
+        let named = RecentLikeCounts::since(counts.named, first_week);
+        let reported = counts.reported.map(|counts| RecentLikeCounts::since(counts, first_week));
+
+        let likes = reported.as_ref().unwrap_or(&named).by_type(schema, OutcomeLevel::Engagement);
+        let purchases: u64 = likes.iter().filter(|(name, _)| schema.is_purchase(name)).map(|(_, count)| count).sum();
+        let reported_purchases = (purchases >= MIN_REPORTED_PURCHASES).then_some(purchases);
+        let are_users_named = reported_purchases.is_some() || (reported.is_some() && named.total() >= MIN_NAMED_LIKES);
+        let mut recent =
+            RecentLikeCounts { reported_purchases, are_users_named, ..if are_users_named { named } else { all } };
+
+        if let Some(reported) = reported
+            && schema.goal.is_none()
+        {
+            let is_test = reported.total() < MIN_REPORTED_LIKES && 2 * reported.total() < recent.total();
+            let goal_level = if is_test { OutcomeLevel::Engagement } else { reported.goal_level(schema) };
+            recent.chosen_goal = (goal_level != recent.goal_level(schema)).then_some(goal_level);
         }
-        RecentLikeCounts { reported_purchases: Some(purchases), ..named }
+        recent
+    }
+
+    fn since(counts: GroupCounts, first_week: i64) -> RecentLikeCounts {
+        let groups = counts.into_iter().filter(|(group, _)| group.week >= first_week).collect();
+        RecentLikeCounts { groups, ..RecentLikeCounts::default() }
+    }
+
+    fn total(&self) -> u64 {
+        self.groups.iter().map(|(_, count)| count).sum()
+    }
+
+    /// Returns the goal that these likes suggest.
+    fn goal_level(&self, schema: &Schema) -> OutcomeLevel {
+        EventTypeRoles::new(schema, &self.by_type(schema, OutcomeLevel::Engagement)).goal_level
     }
 
     fn select(all: GroupCounts) -> RecentLikeCounts {
@@ -134,7 +177,7 @@ impl RecentLikeCounts {
             like_count += week.iter().map(|(_, count)| count).sum::<u64>();
             recent.extend(week);
         }
-        RecentLikeCounts { groups: recent, reported_purchases: None }
+        RecentLikeCounts { groups: recent, ..RecentLikeCounts::default() }
     }
 
     /// Returns, by the name of their type, the numbers of the likes whose outcome was at least `min_outcome`.
@@ -152,13 +195,15 @@ impl RecentLikeCounts {
     pub(super) fn metrics(&self, schema: &Schema) -> impl Iterator<Item = (String, f64)> {
         let counts = self.by_type(schema, OutcomeLevel::Engagement).into_iter();
         let likes = counts.map(|(name, count)| (format!("{RECENT_LIKES_METRIC_PREFIX}{name}"), count as f64));
-        likes.chain(self.reported_purchases.map(|count| (REPORTED_PURCHASES_METRIC.to_owned(), count as f64)))
+        let purchases = self.reported_purchases.map(|count| (REPORTED_PURCHASES_METRIC.to_owned(), count as f64));
+        let goal = self.chosen_goal.map(|level| (GOAL_LEVEL_METRIC.to_owned(), f64::from(level as u8)));
+        likes.chain(purchases).chain(goal)
     }
 
     /// Returns the schema's types, each weighted by the share of its likes that led to the goal.
     fn event_types(&self, schema: &Schema) -> EventTypeTable {
         let likes = self.by_type(schema, OutcomeLevel::Engagement);
-        let roles = EventTypeRoles::new(schema, &likes);
+        let roles = EventTypeRoles::new(schema, &likes).with_chosen_goal(self.chosen_goal);
         let converted = self.by_type(schema, roles.goal_level);
         let mut table = EventTypeTable::new(schema);
         for (name, traits) in schema.types.keys().zip(table.iter_mut()) {
@@ -179,17 +224,28 @@ impl CompositeWorker {
         self.session.request.cluster_format >= REPORTED_PURCHASES_FORMAT
     }
 
+    fn can_exchange_reported_likes(&self) -> bool {
+        self.session.request.cluster_format >= Feature::ReportedGoal.format()
+    }
+
     /// Builds [`CompositeBlob::LikesByType`], unless an earlier request has.
     pub(super) async fn count_likes_by_type(&self) -> Result<(), TrainError> {
         let users = self.session.users()?;
         let schema = self.session.item_input()?.schema();
         let results = self.results.clone();
         let has_named = self.can_exchange_named_likes();
+        let has_reported = self.can_exchange_reported_likes();
         let work = move || {
             let is_counted = results.lock().blobs.contains_key(&CompositeBlob::LikesByType);
             if !is_counted {
                 let counts = count_likes(&users.side.timelines, &schema);
-                let encoded = if has_named { wire::encode(&counts) } else { wire::encode(&counts.all) };
+                let encoded = if has_reported {
+                    wire::encode(&counts)
+                } else if has_named {
+                    wire::encode(&(counts.all, counts.named))
+                } else {
+                    wire::encode(&counts.all)
+                };
                 results.lock().blobs.insert(CompositeBlob::LikesByType, encoded.into());
             }
         };
@@ -199,10 +255,15 @@ impl CompositeWorker {
     pub(super) async fn pull_recent_likes(&self) -> Result<RecentLikeCounts, TrainError> {
         let mut sum = LikeCounts::default();
         for node in self.session.request.assignment.user_nodes() {
-            if self.can_exchange_named_likes() {
+            if self.can_exchange_reported_likes() {
                 let counts = self.pull::<LikeCounts>(node, CompositeBlob::LikesByType).await?;
                 add_counts(&mut sum.all, counts.all);
                 add_counts(&mut sum.named, counts.named);
+                add_counts(sum.reported.get_or_insert_default(), counts.reported.unwrap_or_default());
+            } else if self.can_exchange_named_likes() {
+                let (all, named) = self.pull::<(GroupCounts, GroupCounts)>(node, CompositeBlob::LikesByType).await?;
+                add_counts(&mut sum.all, all);
+                add_counts(&mut sum.named, named);
             } else {
                 add_counts(&mut sum.all, self.pull::<GroupCounts>(node, CompositeBlob::LikesByType).await?);
             }
@@ -261,6 +322,31 @@ mod tests {
     }
 
     #[test]
+    fn no_claim_of_a_page_changes_the_goal() {
+        let schema = Schema::default();
+        let counts = |likes: &[(&str, u64)]| {
+            GroupCounts::from_iter(likes.iter().map(|&(name, count)| {
+                let event_type = schema.types.keys().position(|declared| declared == name).unwrap() as u8;
+                (LikeGroupKey { week: 1, event_type, outcome: schema.outcome_level(name) }, count)
+            }))
+        };
+        for (reported, claimed, goal_level) in [
+            (vec![("view", 2_000)], ("purchase", 500), OutcomeLevel::Engagement),
+            (vec![("view", 200), ("like", 30)], ("click", 50_000), OutcomeLevel::Preference),
+            (vec![], ("like", 500), OutcomeLevel::Engagement),
+        ] {
+            let all = counts(&[&reported[..], &[claimed]].concat());
+            let recent = RecentLikeCounts::new(
+                LikeCounts { named: all.clone(), all, reported: Some(counts(&reported)) },
+                &schema,
+            );
+            let roles = EventTypeRoles::new(&schema, &recent.by_type(&schema, OutcomeLevel::Engagement));
+            assert_eq!(roles.with_chosen_goal(recent.chosen_goal).goal_level, goal_level, "{claimed:?}");
+            assert_eq!(recent.reported_purchases, None);
+        }
+    }
+
+    #[test]
     fn unnamed_visitors_choose_the_goal_only_where_no_backend_reports_orders() {
         let schema = Schema::default();
         let group = |name: &str| {
@@ -270,7 +356,7 @@ mod tests {
         for (purchases, goal_level) in [(30, OutcomeLevel::Purchase), (2, OutcomeLevel::Engagement)] {
             let named = GroupCounts::from([(group("purchase"), purchases)]);
             let all = GroupCounts::from([(group("purchase"), purchases), (group("click"), 5_000)]);
-            let recent = RecentLikeCounts::new(LikeCounts { all, named }, &schema);
+            let recent = RecentLikeCounts::new(LikeCounts { all, named, reported: None }, &schema);
             let likes = recent.by_type(&schema, OutcomeLevel::Engagement);
             assert_eq!(EventTypeRoles::new(&schema, &likes).goal_level, goal_level);
             assert_eq!(recent.reported_purchases.is_some(), goal_level == OutcomeLevel::Purchase);

@@ -60,11 +60,11 @@ impl CompositeWorker {
         Ok(samples.into_iter().flatten().collect())
     }
 
-    /// Returns held-out visits of the users who may also choose the goal, so that invented visitors decide no weight.
+    /// Returns held-out visits of the users who speak for the site, so that invented visitors decide no weight.
     pub(super) async fn pull_compared_items(&self) -> Result<Vec<ComparedItems>, TrainError> {
-        let has_reported_orders = self.pull_recent_likes().await?.reported_purchases.is_some();
+        let are_users_named = self.pull_recent_likes().await?.are_users_named;
         let blob: fn(u16) -> CompositeBlob =
-            if has_reported_orders { CompositeBlob::ComparedByNamedUsers } else { CompositeBlob::ComparedItems };
+            if are_users_named { CompositeBlob::ComparedByNamedUsers } else { CompositeBlob::ComparedItems };
         let samples: Vec<Vec<ComparedItems>> = self.gather(&self.session.request.assignment.users, blob).await?;
         Ok(samples.into_iter().flatten().collect())
     }

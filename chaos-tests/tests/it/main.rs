@@ -117,6 +117,7 @@ mod splits;
 mod stale_data_dirs;
 mod storage;
 mod stored_recommendation_export;
+mod strangers;
 mod support;
 mod titles;
 mod traces;

@@ -3,12 +3,17 @@
 //! With a threshold of k, an item's likes count towards `popular` and `trending` only once k users like it. `similar`
 //! and the reasons of a recommendation connect two items only if k users like both, or if their metadata is similar.
 //! This is a minimum group size as in k-anonymity (Sweeney, 2002). It is not differential privacy.
+//!
+//! Browsers get a threshold of at least 2 whatever the schema says. Their searches apply it, because backends use the
+//! same model and the same counts without it.
 
 use crate::collection::CollectionState;
 use serde::{Deserialize, Serialize};
 
 /// The threshold that hides nothing, and the default.
 pub const NO_ANONYMITY_THRESHOLD: u32 = 1;
+/// The lowest threshold for publishable keys and user tokens.
+pub const PUBLIC_ANONYMITY_THRESHOLD: u32 = 2;
 /// The highest threshold.
 pub const MAX_ANONYMITY_THRESHOLD: u32 = 10_000;
 
@@ -22,12 +27,15 @@ pub enum SimilarityEvidence {
     FrequentPairsAndContent,
     /// Only the items' metadata, because the version was trained with a lower threshold than the current one.
     ContentOnly,
+    /// What a browser gets of a version without a threshold: the items' metadata, and the pairs that are not marked as
+    /// those of a single user. Only a composite model can tell the two apart. Since format 36.
+    SharedPairsAndContent,
 }
 
 impl SimilarityEvidence {
-    /// Returns true if the model's counted item pairs may be used.
+    /// Returns true if all of the model's counted item pairs may be used.
     pub fn includes_pairs(self) -> bool {
-        self != SimilarityEvidence::ContentOnly
+        matches!(self, SimilarityEvidence::All | SimilarityEvidence::FrequentPairsAndContent)
     }
 }
 

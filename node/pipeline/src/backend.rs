@@ -12,6 +12,7 @@ use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::results::{ListOrigin, OriginId};
 use docent_types::rules::Scenario;
+use docent_types::upgrade::Feature;
 use docent_types::{Error, ItemId, NodeId, Result, ShardId, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,6 +31,11 @@ pub trait PipelineBackend: Sync {
 
     /// Returns true if the caller presented a credential that web pages hold.
     fn is_browser(&self) -> bool;
+
+    /// Returns true if the caller's lists must not show what a single user did, whatever the schema's threshold is.
+    fn needs_public_anonymity(&self) -> bool {
+        self.is_browser() && self.metadata().supports(Feature::PublicAnonymity)
+    }
 
     /// Returns true if the caller may see the item attribute `name`.
     fn may_show_attribute(&self, name: &str) -> bool;

@@ -13,6 +13,7 @@ use docent_rules::filter::ItemFilter;
 use docent_rules::grammar::ParseContext;
 use docent_rules::rules::CompiledRules;
 use docent_runtime::Deadline;
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::experiment::ExperimentState;
 use docent_types::item::Item;
 use docent_types::limits::{MAX_REQUEST_TIME_AHEAD_MS, MAX_RESPONSE_ITEMS};
@@ -326,9 +327,19 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         self.deadline.at_most(self.deadline.remaining() * percent / 100)
     }
 
+    /// Returns what model `version` may use for the caller's similar items and reasons.
+    pub(crate) fn similarity_evidence(&self, version: u64) -> SimilarityEvidence {
+        match self.backend.collection().similarity_evidence(version) {
+            SimilarityEvidence::All if self.backend.needs_public_anonymity() => {
+                SimilarityEvidence::SharedPairsAndContent
+            }
+            evidence => evidence,
+        }
+    }
+
     /// Returns which reasons model `version` is to give for each item.
     pub(crate) fn reason_options(&self, version: u64) -> ReasonOptions {
-        let evidence = self.backend.collection().similarity_evidence(version);
+        let evidence = self.similarity_evidence(version);
         ReasonOptions { max_per_item: self.backend.reasons_per_item().saturating_add(SPARE_REASONS), evidence }
     }
 

@@ -252,6 +252,11 @@ pub trait Retriever: Debug + Send + Sync {
         None
     }
 
+    /// Returns the query that keeps what a single user did out of the results of `query`, or `None` if it stays as it is.
+    fn public_query(&self, _query: &EncodedQuery) -> Option<EncodedQuery> {
+        None
+    }
+
     /// Returns the query for items similar to this one, or `None` if the version lacks the item or cannot judge
     /// similarity by `evidence` alone.
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery>;

@@ -33,7 +33,7 @@ use docent_feedback::popularity_counts::{
 use docent_index::ItemSubset;
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
-use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
+use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, PUBLIC_ANONYMITY_THRESHOLD};
 use docent_types::burst::{BurstRule, SuspectedBurst};
 use docent_types::item::Item;
 use docent_types::query::{ScoredItem, WindowScore};
@@ -247,6 +247,23 @@ impl PopularityEntry {
         (self.is_visible() && self.score.value != 0).then_some(self.score.value)
     }
 
+    /// Returns the score without a window. For a public list it is 0 if it rests on a single user.
+    fn shown_score(&self, is_public: bool) -> i64 {
+        let users = |bucket: &BucketCounts| if self.score.value < 0 { bucket.dislikes } else { bucket.likes };
+        if is_public && !is_shared(self.ranked_buckets(), users) { 0 } else { self.score.value }
+    }
+
+    /// Returns true if several users are behind the entry's score in a window.
+    fn is_shared_in_window(&self, window: WindowScore, now: i32) -> bool {
+        let buckets = self.ranked_buckets();
+        match window {
+            WindowScore::Popular { hours } => is_shared(buckets_in_window(buckets, hours, now), |bucket| bucket.likes),
+            WindowScore::Trending { hours } => {
+                is_shared(buckets_in_window(buckets, hours, now), |bucket| bucket.first_likes)
+            }
+        }
+    }
+
     /// Returns the entry's score in a window at the period `now`, or `None` if it is not in the window's ranking.
     fn window_score(&self, window: WindowScore, now: i32, rules: &ScoreRules) -> Option<i64> {
         if !self.is_visible() {
@@ -302,6 +319,8 @@ pub struct PopularityFilter<'a> {
     pub allowed_items: Option<&'a ItemSubset>,
     /// Only these items, which are looked up one by one. That is faster than `allowed_items` if they are few.
     pub candidate_ids: Option<&'a [ItemId]>,
+    /// Ranks an item that a single user likes as one that nobody likes.
+    pub is_public: bool,
 }
 
 impl PopularityFilter<'_> {
@@ -314,9 +333,19 @@ impl PopularityFilter<'_> {
             && self.allowed_items.is_none_or(|subset| subset.contains(id.as_str()))
     }
 
+    /// Returns true if an item that has a score in the filter's window may be listed with it at the period `now`.
+    fn allows_window_score(&self, entry: &PopularityEntry, now: i32) -> bool {
+        !self.is_public || self.window.is_none_or(|window| entry.is_shared_in_window(window, now))
+    }
+
     fn is_seen(&self, id: &ItemId) -> bool {
         !self.seen_fingerprints.is_empty() && self.seen_fingerprints.binary_search(&fingerprint(id.as_str())).is_ok()
     }
+}
+
+/// Returns true if the `users` of some buckets are enough for a public list.
+fn is_shared(buckets: &[BucketCounts], users: impl Fn(&BucketCounts) -> i32) -> bool {
+    at_least_threshold(buckets.iter().map(users), PUBLIC_ANONYMITY_THRESHOLD) > 0
 }
 
 /// Returns the number of the UTC day that contains a period.
@@ -657,21 +686,21 @@ impl PopularityIndex {
         };
 
         if let Some(mixture) = self.store_mixture(filter.store_code) {
-            return self.top_in_store(n, filter, category_number, mixture);
+            return self.top_in_store(n, filter, category_number, mixture.for_caller(filter.is_public));
         }
         if let Some(ids) = filter.candidate_ids {
             let candidates = ids
                 .iter()
                 .filter_map(|id| self.items.get_key_value(&PrefixedItemId::from(id)))
                 .filter(|(key, entry)| filter.allows(&key.id, entry, category_number));
-            return self.top_by_sorting(n, filter.window, candidates);
+            return self.top_by_sorting(n, filter, candidates);
         }
         if let Some(window) = filter.window {
             if let Some(top_items) = self.top_from_window_ranking(n, window, filter, category_number) {
                 return top_items;
             }
             let candidates = self.items.iter().filter(|(key, entry)| filter.allows(&key.id, entry, category_number));
-            return self.top_by_sorting(n, filter.window, candidates);
+            return self.top_by_sorting(n, filter, candidates);
         }
 
         // Items with a positive score come first, then those that score 0, then those with a negative score. `ids` also
@@ -685,7 +714,7 @@ impl PopularityIndex {
             .chain(negative)
             .filter(|(key, score)| {
                 let Some(entry) = self.items.get(*key) else { return false };
-                entry.score.value == *score && filter.allows(&key.id, entry, category_number)
+                entry.shown_score(filter.is_public) == *score && filter.allows(&key.id, entry, category_number)
             })
             .take(n)
             .map(|(key, score)| to_scored_item(&key.id, score))
@@ -709,7 +738,11 @@ impl PopularityIndex {
         let top_items: Vec<ScoredItem> = ranking
             .ranked
             .iter()
-            .filter(|(_, key)| self.items.get(key).is_some_and(|entry| filter.allows(&key.id, entry, category_number)))
+            .filter(|(_, key)| {
+                self.items.get(key).is_some_and(|entry| {
+                    filter.allows(&key.id, entry, category_number) && filter.allows_window_score(entry, self.now)
+                })
+            })
             .take(n)
             .map(|(Reverse(score), key)| to_scored_item(&key.id, *score))
             .collect();
@@ -741,14 +774,14 @@ impl PopularityIndex {
     fn top_by_sorting<'a>(
         &self,
         n: usize,
-        window: Option<WindowScore>,
+        filter: &PopularityFilter<'_>,
         items: impl Iterator<Item = (&'a PrefixedItemId, &'a PopularityEntry)>,
     ) -> Vec<ScoredItem> {
         let mut ranking = Vec::new();
-        for (key, entry) in items {
-            let score = match window {
+        for (key, entry) in items.filter(|(_, entry)| filter.allows_window_score(entry, self.now)) {
+            let score = match filter.window {
                 Some(window) => entry.window_score(window, self.now, &self.rules),
-                None => Some(entry.score.value),
+                None => Some(entry.shown_score(filter.is_public)),
             };
             if let Some(score) = score {
                 ranking.push((Reverse(score), key));

@@ -11,7 +11,7 @@ use super::reasons::{MeasureReasonsRequest, MeasuredReasons};
 use bytes::Bytes;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId};
-use docent_types::codec::{self, FieldSince34, FieldSince35};
+use docent_types::codec::{self, FieldSince34, FieldSince35, FieldSince36};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::context::RequestContext;
 use docent_types::event::Event;
@@ -349,6 +349,9 @@ pub struct SearchRequest {
     pub products: Option<ProductGrouping>,
     #[serde(with = "FieldSince34::<6>")]
     pub formula: Option<Box<FormulaSearch>>,
+    /// True if the hits are for a browser, and so must not show what a single user did.
+    #[serde(with = "FieldSince36::<7>")]
+    pub is_public: bool,
 }
 
 /// The boost formula of a search. It is not part of the scan filter, so it changes the key of no cache.

@@ -270,6 +270,8 @@ pub struct ChannelScores {
     pub graph: f32,
     /// The recency-weighted sum of its edges from the last few likes.
     pub recent_graph: f32,
+    /// In a public list, true if several users like the item together with one of the history.
+    pub has_shared_pair: bool,
     /// The sum of the EASE weights from the history, which may be negative.
     pub ease: f32,
     /// The mean weight of the edges from the items of the latest visit, in the graph filter over orders.

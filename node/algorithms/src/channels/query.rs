@@ -31,6 +31,9 @@ pub struct CompositeQuery {
     pub(crate) viewed_positives: u32,
     /// True if the response may have only items that were in an order with those of the history.
     pub(crate) is_bought_together: bool,
+    /// True if the response must not show what a single user did. Jobs have no such queries.
+    #[serde(skip)]
+    pub(crate) is_public: bool,
     /// False if the history has only cold-start items.
     pub(crate) has_trained_item: bool,
     pub(crate) history: GraphQuery,

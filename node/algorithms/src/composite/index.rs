@@ -1,6 +1,7 @@
 //! Retrieval and ranking on one item shard. Each channel proposes candidates, every channel scores all of them, and the
 //! ranker orders them.
 
+mod public_lists;
 mod reasons;
 
 use super::parameters::ModelParameters;
@@ -313,7 +314,10 @@ impl CompositeIndex {
         let query = decode_shared_query(encoded)?;
         let locked = self.lock();
         let search = locked.search(&query);
-        let numbers = search.candidates(exclusions, limit)?;
+        let mut numbers = search.candidates(exclusions, limit)?;
+        if query.is_public && query.similarity_evidence.is_some() {
+            numbers.retain(|number| search.is_publicly_similar(*number));
+        }
         let ids = numbers.iter().map(|number| &search.items.entry(*number).id);
         let mut scored: Vec<_> = if query.is_anonymous_similarity() {
             let scores = numbers.iter().map(|number| anonymous_similarity(&search.channel_scores(*number)));
@@ -539,6 +543,9 @@ impl IndexSearch<'_> {
         for channel in &self.channels {
             channel.score(number, &mut scores);
         }
+        if self.query.is_public {
+            self.hide_single_users(number, &mut scores);
+        }
         scores
     }
 
@@ -608,6 +615,10 @@ impl Retriever for CompositeIndex {
 
     fn query_time(&self, encoded: &EncodedQuery) -> Option<QueryTime> {
         find_query_time(encoded)
+    }
+
+    fn public_query(&self, encoded: &EncodedQuery) -> Option<EncodedQuery> {
+        public_lists::public_query(encoded)
     }
 
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {

@@ -293,10 +293,11 @@ impl CompositeQuery {
         let liked = vec![Interaction::new(item_id, 1.0, 0)];
         let query = CompositeQuery::new(model, &UserFeedback { liked, ..UserFeedback::default() }, &rows)?;
 
-        let similarity_evidence = Some(evidence);
-        if evidence == SimilarityEvidence::All {
+        let is_public = evidence == SimilarityEvidence::SharedPairsAndContent;
+        if evidence == SimilarityEvidence::All || is_public {
             return Ok(CompositeQuery {
-                similarity_evidence,
+                similarity_evidence: Some(SimilarityEvidence::All),
+                is_public,
                 viewed_positives,
                 sequence_vector: Vec::new(),
                 imported: None,
@@ -306,7 +307,7 @@ impl CompositeQuery {
         let uses_orders = evidence.includes_pairs() && model.similarity.is_some();
         Ok(CompositeQuery {
             history_len: query.history_len,
-            similarity_evidence,
+            similarity_evidence: Some(evidence),
             history: if evidence.includes_pairs() { query.history } else { GraphQuery::default() },
             last_visit: if uses_orders { query.last_visit } else { Vec::new() },
             profile: query.profile,

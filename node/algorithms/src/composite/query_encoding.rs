@@ -47,7 +47,7 @@ macro_rules! query_sections {
 
 // A new field goes at the end of its section. The first three sections are for the ranker and for several channels.
 query_sections! {
-    "request" => [similarity_evidence, is_bought_together, idle_hours, viewed_positives],
+    "request" => [similarity_evidence, is_bought_together, idle_hours, viewed_positives, is_public],
     "history" => [history_len, has_trained_item, history, recent, last_visit_len, last_like_ms],
     "windows" => [likes, window_values],
     "graph" => [history_weights],

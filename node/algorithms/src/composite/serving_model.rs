@@ -13,6 +13,7 @@ use crate::ranker::features::{graph, log_scale, transitions_long_term};
 use crate::ranker::{ModelRanker, RankerKind, blend};
 use docent_feedback::context_features;
 use docent_model::content::similarity;
+use docent_model::graph::is_single_user;
 use docent_proto::internal::query::EncodedQuery;
 use docent_serving::algorithm::{
     Contributions, ItemPayloadKind, PartBytes, Retriever, RowsByItem, ServingModel, ShardItems, UserFeedback,
@@ -21,6 +22,7 @@ use docent_serving::algorithm::{
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::{LOCATION_KEY, RequestContext};
 use docent_types::{ItemId, Result};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// The unit of a cosine, such as the content similarity or the sequence model's score, where it is added to the scores
@@ -122,8 +124,11 @@ impl ServingModel for CompositeModel {
         evidence: SimilarityEvidence,
     ) -> Result<Vec<Contributions>> {
         let dim = self.parameters.vectors.encoder.dim();
-        let no_edges = RowsByItem::new();
-        let edge_weights = if evidence.includes_pairs() { &payloads[0] } else { &no_edges };
+        let edge_weights = &match evidence {
+            SimilarityEvidence::All | SimilarityEvidence::FrequentPairsAndContent => Cow::Borrowed(&payloads[0]),
+            SimilarityEvidence::SharedPairsAndContent => Cow::Owned(shared_edges(&payloads[0], feedback.liked.len())),
+            SimilarityEvidence::ContentOnly => Cow::Owned(RowsByItem::new()),
+        };
         let contents = &payloads[1];
         let from_vectors = if evidence == SimilarityEvidence::All {
             let history_rows = ContentPayload::rows(rows, dim);
@@ -172,6 +177,20 @@ impl ServingModel for CompositeModel {
         }
         Ok(Box::new(CompositeIndex::build(self.preset, self.parameters.clone(), decoded, items, None)?))
     }
+}
+
+/// Returns the edges of all channels from those of `like_count` likes whose edge in the graph filter rests on several
+/// users. The other weights are 0.
+fn shared_edges(edge_weights: &RowsByItem, like_count: usize) -> RowsByItem {
+    let mut shared = edge_weights.clone();
+    for weights in shared.values_mut() {
+        let from_graph = weights.iter().take(like_count);
+        let is_shared = Vec::from_iter(from_graph.map(|weight| *weight > 0.0 && !is_single_user(*weight)));
+        for (weight, _) in weights.iter_mut().zip(is_shared.iter().cycle()).filter(|(_, is_shared)| !**is_shared) {
+            *weight = 0.0;
+        }
+    }
+    shared
 }
 
 /// What relates one candidate to the items of a history, in the channels of a learned ranker.

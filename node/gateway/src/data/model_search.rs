@@ -88,6 +88,7 @@ impl<'a> ModelSearcher<'a> {
                         shards: shards.collect(),
                         scan_filter: scan_filter.clone(),
                         formula: None,
+                        is_public: false,
                     })
                 },
                 extract_results: |response| match response {

@@ -172,6 +172,20 @@ impl PostingLists {
         })
     }
 
+    /// Like [`Self::score_weighted_sources`], but adds only the edges whose weights pass `is_used`.
+    #[must_use]
+    pub fn score_selected_edges(&self, sources: &[(u64, f32)], is_used: fn(f32) -> bool) -> SparseScores {
+        let mut edges = Vec::new();
+        for (source, factor) in sources.iter().filter(|(_, factor)| *factor > 0.0) {
+            let postings = self.postings_for(*source);
+            let used = postings.iter().filter(|(_, weight)| is_used(*weight));
+            edges.extend(used.map(|(target, weight)| (*target, factor * weight)));
+        }
+        let mut scores = SparseScores::new(edges.len(), self.target_count);
+        scores.add_all(&edges, 1.0);
+        scores
+    }
+
     /// Returns the postings of each source.
     fn read_lists(&self, sources: &[u64]) -> Vec<Cow<'_, [(u32, f32)]>> {
         // Reading a list takes three dependent accesses to memory. Each is started for all sources before the next, so

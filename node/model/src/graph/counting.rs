@@ -3,9 +3,11 @@
 //! The pairs of all sources together are far too many to store, so they are counted for one source at a time. Only the
 //! sums that another worker needs are encoded, by [`encode_counts`].
 
+use super::single_user::with_mark;
 use super::{EdgeWeighting, MalformedData, NumberedEdge};
 use crate::kernel::prefetch;
 use crate::parallel;
+use std::collections::HashSet;
 use std::ops::Range;
 
 /// The number of sources per parallel task. It is small because the work per source varies widely.
@@ -48,6 +50,8 @@ pub struct HistoryIndex {
     /// The start of each item's group in `occurrences`, then the end of the last.
     occurrence_starts: Vec<usize>,
     weights: PairWeights,
+    /// The user of each history, or nothing if every history is that of another user.
+    owners: Vec<u32>,
 }
 
 impl HistoryIndex {
@@ -81,7 +85,14 @@ impl HistoryIndex {
                 *index += 1;
             }
         }
-        Self { items, history_starts, occurrences, occurrence_starts, weights }
+        Self { items, history_starts, occurrences, occurrence_starts, weights, owners: Vec::new() }
+    }
+
+    /// Names the user of each history, so that a pair in several orders of one user counts as that of one user. A
+    /// user's histories must be consecutive.
+    #[must_use]
+    pub fn with_owners(self, owners: Vec<u32>) -> Self {
+        Self { owners, ..self }
     }
 
     /// Forgets the pairs of every source for which `is_counted` is false. Such an item is still a target of the others.
@@ -159,33 +170,43 @@ struct CooccurrenceCounter {
     touched: Vec<u32>,
     touched_count: usize,
     taken: Vec<(u32, u64)>,
-    /// The number of users that each sum is from. They are counted only if pairs need more than one user.
+    /// The number of users that each sum is from. It is `None` if users are not counted.
     user_counts: Option<Vec<u32>>,
-    min_users: u32,
+    /// The items for which the owner of the current history has been counted, if histories have owners.
+    counted_for_owner: HashSet<u32>,
 }
 
 impl CooccurrenceCounter {
-    /// Creates a counter for the items `0..item_count`, whose pairs need `min_users` users.
-    fn new(item_count: usize, min_users: u32) -> Self {
+    /// Creates a counter for the items `0..item_count`.
+    fn new(item_count: usize, counts_users: bool) -> Self {
         Self {
             sums: vec![0; item_count],
             touched: vec![0; item_count + 1],
             touched_count: 0,
             taken: Vec::new(),
-            user_counts: (min_users > 1).then(|| vec![0; item_count]),
-            min_users,
+            user_counts: counts_users.then(|| vec![0; item_count]),
+            counted_for_owner: HashSet::new(),
         }
     }
 
     /// Adds the pairs that `source` forms in the given histories.
     fn count(&mut self, histories: &HistoryIndex, source: u32) {
+        let mut previous_owner = None;
         for index in histories.occurrence_range(source) {
             histories.prefetch_after(index);
             let occurrence = histories.occurrences[index];
             let history = histories.history(occurrence.user);
             let (before, from_source) = history.split_at(occurrence.position as usize);
             let after = &from_source[1..];
+            let owner = histories.owners.get(occurrence.user as usize);
+            if owner != std::mem::replace(&mut previous_owner, owner) {
+                self.counted_for_owner.clear();
+            }
             match &histories.weights {
+                PairWeights::PerUser(weights) if owner.is_some() => {
+                    let weight = weights[occurrence.user as usize];
+                    self.add_owned_history(before.iter().chain(after).map(|item| (*item, weight)));
+                }
                 PairWeights::PerUser(weights) => {
                     let weight = weights[occurrence.user as usize];
                     self.add_user(before.iter().map(|item| (*item, weight)));
@@ -208,13 +229,25 @@ impl CooccurrenceCounter {
         &self.taken
     }
 
-    /// Like [`CooccurrenceCounter::take`], but leaves out the items whose sum is from too few users.
-    fn take_frequent(&mut self) -> &[(u32, u64)] {
+    /// Like [`CooccurrenceCounter::take`], but returns the source's strongest neighbours.
+    fn take_neighbours(&mut self, weighting: &EdgeWeighting, source: u32) -> Vec<(u32, f32)> {
         self.take();
-        if let Some(user_counts) = &mut self.user_counts {
-            self.taken.retain(|(item, _)| std::mem::take(&mut user_counts[*item as usize]) >= self.min_users);
+        let Some(user_counts) = &mut self.user_counts else { return weighting.neighbours(source, &self.taken) };
+        let mut neighbours = if weighting.min_users > 1 {
+            let frequent = self.taken.iter().filter(|(item, _)| user_counts[*item as usize] >= weighting.min_users);
+            weighting.neighbours(source, &Vec::from_iter(frequent.copied()))
+        } else {
+            weighting.neighbours(source, &self.taken)
+        };
+        if weighting.marks_single_users {
+            for (target, weight) in &mut neighbours {
+                *weight = with_mark(*weight, user_counts[*target as usize] == 1);
+            }
         }
-        &self.taken
+        for (item, _) in &self.taken {
+            user_counts[*item as usize] = 0;
+        }
+        neighbours
     }
 
     /// Takes the sums and encodes them, followed by their numbers of users if those are counted.
@@ -232,6 +265,16 @@ impl CooccurrenceCounter {
         if let Some(user_counts) = &mut self.user_counts {
             for (item, weight) in weights.clone() {
                 user_counts[item as usize] += u32::from(weight != 0);
+            }
+        }
+        self.add_all(weights);
+    }
+
+    /// Like [`Self::add_user`] for one of several histories of a user.
+    fn add_owned_history(&mut self, weights: impl Iterator<Item = (u32, u64)> + Clone) {
+        if let Some(user_counts) = &mut self.user_counts {
+            for (item, weight) in weights.clone() {
+                user_counts[item as usize] += u32::from(weight != 0 && self.counted_for_owner.insert(item));
             }
         }
         self.add_all(weights);
@@ -282,7 +325,7 @@ impl CooccurrenceCounter {
 fn map_source_groups<R: Send>(
     threads: usize,
     item_count: usize,
-    min_users: u32,
+    counts_users: bool,
     sources: &Range<usize>,
     work: impl Fn(&mut CooccurrenceCounter, Range<usize>) -> R + Sync,
 ) -> Vec<R> {
@@ -291,7 +334,7 @@ fn map_source_groups<R: Send>(
     parallel::for_each(
         threads,
         group_starts.zip(&mut results).collect(),
-        || CooccurrenceCounter::new(item_count, min_users),
+        || CooccurrenceCounter::new(item_count, counts_users),
         |counter, (start, result)| *result = Some(work(counter, start..sources.end.min(start + SOURCES_PER_TASK))),
     );
     results.into_iter().flatten().collect()
@@ -299,8 +342,8 @@ fn map_source_groups<R: Send>(
 
 /// Counts the pairs of `sources` for another worker, which passes the concatenated chunks to [`select_neighbours`].
 ///
-/// The encoding has one byte string per source, which holds its (item, sum) pairs. If `min_users` is above 1, the
-/// number of users of each pair follows. It must be the value of [`EdgeWeighting::with_min_users`] at the receiver.
+/// The encoding has one byte string per source, which holds its (item, sum) pairs. With `counts_users`, the number
+/// of users of each pair follows. It must be set exactly if the receiver's weighting needs several users or marks edges.
 ///
 /// # Errors
 /// Returns the encoder's error, which does not occur when it writes to memory.
@@ -308,9 +351,9 @@ pub fn encode_counts(
     threads: usize,
     histories: &HistoryIndex,
     sources: &Range<usize>,
-    min_users: u32,
+    counts_users: bool,
 ) -> Result<Vec<Vec<u8>>, postcard::Error> {
-    let chunks = map_source_groups(threads, histories.item_count(), min_users, sources, |counter, group| {
+    let chunks = map_source_groups(threads, histories.item_count(), counts_users, sources, |counter, group| {
         let mut chunk = Vec::new();
         for source in group {
             counter.count(histories, source as u32);
@@ -353,7 +396,8 @@ pub fn select_neighbours(
         received_by_source.push((sender, split_counts(bytes, sources.len()).ok_or(MalformedData { sender })?));
     }
 
-    let groups = map_source_groups(threads, weighting.item_count(), weighting.min_users, sources, |counter, group| {
+    let counts_users = weighting.min_users > 1 || weighting.marks_single_users;
+    let groups = map_source_groups(threads, weighting.item_count(), counts_users, sources, |counter, group| {
         let mut edges = Vec::new();
         for source in group {
             for (sender, by_source) in &received_by_source {
@@ -363,7 +407,7 @@ pub fn select_neighbours(
             if let Some(histories) = histories {
                 counter.count(histories, source);
             }
-            let neighbours = weighting.neighbours(source, counter.take_frequent());
+            let neighbours = counter.take_neighbours(weighting, source);
             edges.extend(neighbours.into_iter().map(|(target, weight)| NumberedEdge { source, target, weight }));
         }
         Ok(edges)
@@ -406,7 +450,7 @@ mod tests {
             let expected = select_neighbours(1, &weighting(), &sources, Some(&index(all)), &[]).unwrap();
 
             let workers = by_worker.map(index);
-            let encoded = workers.each_ref().map(|worker| encode_counts(2, worker, &sources, 1).unwrap().concat());
+            let encoded = workers.each_ref().map(|worker| encode_counts(2, worker, &sources, false).unwrap().concat());
             let received = [(2, &encoded[2][..]), (1, &encoded[1][..]), (0, &encoded[0][..])];
             let with_users = select_neighbours(2, &weighting(), &sources, Some(&workers[0]), &received[..2]);
             prop_assert_eq!(&with_users.unwrap(), &expected);
@@ -436,7 +480,7 @@ mod tests {
         let sources = 0..4;
         let all_pairs = [(0, 1), (1, 0), (0, 2), (2, 0)];
         for (min_users, pair_count) in [(2, 4), (3, 2), (4, 0)] {
-            let counts = encode_counts(1, &remote, &sources, min_users).unwrap().concat();
+            let counts = encode_counts(1, &remote, &sources, true).unwrap().concat();
             let weighting = weighting().with_min_users(min_users);
             let edges = select_neighbours(1, &weighting, &sources, Some(&local), &[(1, &counts)]).unwrap();
             assert_eq!(edges.len(), pair_count, "{min_users} users");
@@ -448,7 +492,7 @@ mod tests {
     fn pairs_are_weighted_by_their_distance_and_direction() {
         let weights = PairWeights::ByDistance { later: vec![100, 80], earlier: vec![5, 0] };
         let histories = HistoryIndex::new(&mut [vec![6, 5, 0, 1, 2, 3], vec![1, 0]].into_iter(), ITEMS, weights);
-        let mut counter = CooccurrenceCounter::new(ITEMS, 1);
+        let mut counter = CooccurrenceCounter::new(ITEMS, false);
         counter.count(&histories, 0);
         let mut sums = counter.take().to_vec();
         sums.sort_unstable();

@@ -31,6 +31,7 @@
 //! any assignment of users to workers.
 mod counting;
 mod edges;
+mod single_user;
 mod update;
 
 pub use counting::{HistoryIndex, PairWeights, encode_counts, select_neighbours};
@@ -38,6 +39,7 @@ pub use edges::{
     NeighbourWeight, NumberedEdge, decode_blocks, edges_by_fingerprint, encode_blocks, matrix_by_source,
     normalize_targets,
 };
+pub use single_user::is_single_user;
 pub use update::{SurvivingTarget, merge_edges, needs_recount, normalize_part};
 
 use crate::{
@@ -188,6 +190,8 @@ pub struct EdgeWeighting {
     target_factors: Vec<f64>,
     /// See [`EdgeWeighting::with_min_users`].
     min_users: u32,
+    /// See [`EdgeWeighting::with_single_user_marks`].
+    marks_single_users: bool,
 }
 
 impl EdgeWeighting {
@@ -212,13 +216,19 @@ impl EdgeWeighting {
         if settings.target_exponent > 0.0 {
             target_factors.extend(norms.iter().map(|norm| normalization_factor(*norm, settings.target_exponent)));
         }
-        Self { settings: *settings, norms, target_factors, min_users: 1 }
+        Self { settings: *settings, norms, target_factors, min_users: 1, marks_single_users: false }
     }
 
     /// Makes [`select_neighbours`] drop the pairs that fewer than `min_users` users share. The default is 1.
     #[must_use]
     pub fn with_min_users(self, min_users: u32) -> Self {
         Self { min_users, ..self }
+    }
+
+    /// Makes [`select_neighbours`] mark the edges for which [`is_single_user`] is to return true.
+    #[must_use]
+    pub fn with_single_user_marks(self, marks_single_users: bool) -> Self {
+        Self { marks_single_users, ..self }
     }
 
     /// Returns the number of items in the model.

@@ -1,5 +1,6 @@
 //! Builds the edges of one model part, also from an earlier model of which only some sources have been counted again.
 
+use super::single_user::{is_single_user, with_mark};
 use super::{GraphFilterSettings, NeighbourWeight, is_usable, normalization_factor};
 
 /// A source is counted again when its number of pairs has changed by more than one in this many.
@@ -53,6 +54,7 @@ pub fn merge_edges(
         if let Some(Some(target)) = targets.get(edge.target_index as usize) {
             let weight = (f64::from(edge.weight) / target.factor) as f32;
             if is_usable(weight) {
+                let weight = with_mark(weight, is_single_user(edge.weight));
                 merged.push(NeighbourWeight { source: edge.source, target_index: target.index, weight });
             }
         }
@@ -80,8 +82,9 @@ pub fn normalize_part(
     }
     let factors: Vec<f64> = masses.into_iter().map(|mass| normalization_factor(mass, exponent)).collect();
     edges.retain_mut(|edge| {
-        edge.weight = (f64::from(edge.weight) * factors[edge.target_index as usize]) as f32;
-        is_usable(edge.weight)
+        let weight = (f64::from(edge.weight) * factors[edge.target_index as usize]) as f32;
+        edge.weight = with_mark(weight, is_single_user(edge.weight));
+        is_usable(weight)
     });
     factors
 }

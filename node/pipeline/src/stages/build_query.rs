@@ -504,7 +504,7 @@ async fn fetch_similar_items_query(
 
     let shard = backend.item_shard(item_id)?;
     let request = ShardRequest::ReadItems(ItemReadRequest {
-        kind: ReadKind::SimilarItemsQuery { version, evidence: backend.collection().similarity_evidence(version) },
+        kind: ReadKind::SimilarItemsQuery { version, evidence: context.similarity_evidence(version) },
         shards: vec![(shard, vec![item_id.clone()])],
     });
     let extract_results = |response| match response {

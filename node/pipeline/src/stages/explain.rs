@@ -216,6 +216,10 @@ async fn read_list_evidence<'a>(
     }
     let nameable = states.into_values().flatten().filter(|state| may_name(context, query, state));
     let mut nameable: BTreeMap<ItemId, Item> = nameable.map(|state| (state.item.item_id.clone(), state.item)).collect();
+    // Where lists show no stubs, reasons name none either.
+    if !sample.item_ids.is_empty() && !sample.item_ids.iter().filter_map(|item_id| nameable.get(item_id)).any(is_stub) {
+        nameable.retain(|_, item| !is_stub(item));
+    }
     // A reason must neither quote a private attribute nor show that two items share its value.
     for item in nameable.values_mut() {
         item.attributes.retain(|name, _| context.backend.may_show_attribute(name));
@@ -226,11 +230,15 @@ async fn read_list_evidence<'a>(
         subject,
         now_ms: context.now_ms,
         max_named: context.backend.reasons_per_item() as usize,
-        evidence: context.backend.collection().similarity_evidence(query.user.model_version),
+        evidence: context.similarity_evidence(query.user.model_version),
         nameable,
         popular_ids,
         label_counts,
     }
+}
+
+fn is_stub(item: &Item) -> bool {
+    *item == Item::stub(item.item_id.clone())
 }
 
 fn ids_from_source(items: &[RecommendedItem], source: ItemSource) -> Vec<ItemId> {

@@ -264,6 +264,7 @@ pub(crate) async fn run_scan(
     if let Some(grouping) = &mut products {
         grouping.context = scan.variant_context.cloned().map(Box::new);
     }
+    let is_public = backend.needs_public_anonymity();
     let read = ReplicaRead {
         shards: backend.collection().shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect(),
         build_request: &|shards| {
@@ -275,6 +276,7 @@ pub(crate) async fn run_scan(
                 scan_filter: encoded_filter.clone(),
                 products: products.clone(),
                 formula: formula.clone(),
+                is_public,
             })
         },
         extract_results: |response| match response {

@@ -50,6 +50,8 @@ pub struct PreparedSearch {
     clicks: Option<ClickRequest>,
     /// True if the click model could learn from the list.
     wants_served_list: bool,
+    /// See [`SearchRequest::is_public`].
+    is_public: bool,
     deadline: Deadline,
 }
 
@@ -57,17 +59,25 @@ impl PreparedSearch {
     /// Decodes a request for `table`. The click model is used only if one of the requested shards `has_counts`.
     ///
     /// # Errors
-    /// `Corrupt` if the formula or the user's exposure cannot be decoded.
+    /// `Corrupt` if the formula or the user's exposure cannot be decoded, and `Unavailable` if a public search names a
+    /// version that is not loaded.
     pub fn new(
         request: SearchRequest,
         table: &ItemTable,
         has_counts: bool,
         deadline: Deadline,
     ) -> Result<PreparedSearch> {
-        let (source, click_search, live_terms) = match request.source {
+        let (mut source, click_search, live_terms) = match request.source {
             RetrievalSource::Clicks(search) => (search.base_source(), Some(search), plan::PERSONAL_LIVE_TERMS),
             source => (source, None, plan::COMMON_LIVE_TERMS),
         };
+        let is_public = request.is_public;
+        if is_public
+            && let RetrievalSource::Model { version, query } = &mut source
+            && let Some(public_query) = table.index(*version)?.retriever().public_query(query)
+        {
+            *query = public_query;
+        }
         let mut live_terms = live_terms.to_vec();
         for name in &table.disabled_scoring {
             live_terms.retain(|term| term.name != name);
@@ -85,7 +95,17 @@ impl PreparedSearch {
         let formula = request.formula.map(|formula| FormulaEvaluator::new(*formula)).transpose()?;
         let n = MAX_HITS_PER_SHARD.min(request.n as usize);
         let scan_filter = request.scan_filter;
-        Ok(PreparedSearch { source, scan_filter, n, live_terms, formula, clicks, wants_served_list, deadline })
+        Ok(PreparedSearch {
+            source,
+            scan_filter,
+            n,
+            live_terms,
+            formula,
+            clicks,
+            wants_served_list,
+            is_public,
+            deadline,
+        })
     }
 
     /// Returns the model version if all candidates come from a scan of its index. Only such searches can form a batch.

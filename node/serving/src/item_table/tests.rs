@@ -269,7 +269,15 @@ fn a_model_follows_extensions_replacements_new_items_and_the_anonymity_threshold
 }
 
 fn search_request(source: RetrievalSource) -> SearchRequest {
-    SearchRequest { source, n: 10, shards: Vec::new(), scan_filter: None, products: None, formula: None }
+    SearchRequest {
+        source,
+        n: 10,
+        shards: Vec::new(),
+        scan_filter: None,
+        products: None,
+        formula: None,
+        is_public: false,
+    }
 }
 
 fn plain_search(query: &EncodedQuery) -> RetrievalRequest<'_> {

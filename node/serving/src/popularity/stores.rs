@@ -7,6 +7,7 @@
 use super::{PopularityFilter, PopularityIndex, PrefixedItemId, score_in_likes};
 use docent_feedback::popularity_counts::{SCORE_PER_LIKE, StoreCounts, StoreHash};
 use docent_types::ItemId;
+use docent_types::anonymity::PUBLIC_ANONYMITY_THRESHOLD;
 use docent_types::goal::USEFUL_PURCHASES;
 use docent_types::query::ScoredItem;
 use std::cmp::Reverse;
@@ -82,9 +83,19 @@ pub(super) struct StoreMixture {
     /// The store's part of all goals.
     share: f64,
     likes_per_goal: f64,
+    /// The number of goals below which the store's sales of an item do not count.
+    min_goals: u32,
 }
 
 impl StoreMixture {
+    pub(super) fn for_caller(self, is_public: bool) -> StoreMixture {
+        if is_public {
+            StoreMixture { min_goals: self.min_goals.max(PUBLIC_ANONYMITY_THRESHOLD), ..self }
+        } else {
+            self
+        }
+    }
+
     /// Mixes an item's `overall` score with the part of it that is owed to the store, whose goals for the item have
     /// `goal_weight`. The result rises with each argument.
     fn score(self, overall: f32, owed_share: f64, goal_weight: i64) -> f32 {
@@ -104,7 +115,13 @@ impl PopularityIndex {
         let goals = self.catalog_counts.stores.as_ref()?.of_store(store);
         let all_goals = self.catalog_sums.goals.max(goals.weight) as f64;
         let share = goals.weight as f64 / all_goals;
-        Some(StoreMixture { store, own_weight, share, likes_per_goal: self.catalog_sums.likes as f64 / all_goals })
+        Some(StoreMixture {
+            store,
+            own_weight,
+            share,
+            likes_per_goal: self.catalog_sums.likes as f64 / all_goals,
+            min_goals: self.rules.anonymity_threshold.max(1),
+        })
     }
 
     /// Returns an item's score as in [`PopularityIndex::top_items`] with this store and without a window.
@@ -118,7 +135,7 @@ impl PopularityIndex {
             && let Some(stores) = &entry.counts.stores
         {
             let goals = stores.of_store(mixture.store);
-            if goals.count >= i64::from(self.rules.anonymity_threshold.max(1)) {
+            if goals.count >= i64::from(mixture.min_goals) {
                 let owed_share = (score_in_likes(goals.weight) / entry.score.goals).min(1.0);
                 return mixture.score(overall, owed_share.into(), goals.weight);
             }

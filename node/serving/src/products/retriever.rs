@@ -347,6 +347,10 @@ impl Retriever for ProductRetriever {
         self.products.query_time(query)
     }
 
+    fn public_query(&self, query: &EncodedQuery) -> Option<EncodedQuery> {
+        self.products.public_query(query)
+    }
+
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {
         self.products.similar_items_query(&self.model_id(id), evidence)
     }

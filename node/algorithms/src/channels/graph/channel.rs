@@ -9,6 +9,7 @@ use crate::items::IndexedItems;
 use crate::part::EncodedNeighbours;
 use bytes::Bytes;
 use docent_index::{NeighbourEdge, PostingLists, ReadPostings, SparseScores};
+use docent_model::graph::is_single_user;
 use docent_train::algorithm::{TrainableAlgorithm, WorkerTrainer};
 use docent_train::worker::TrainingSession;
 use docent_train::{TrainError, VIRTUAL_WORKERS};
@@ -82,17 +83,27 @@ pub(crate) fn merge_neighbour_parts(input: &ChannelInput<'_>) -> Result<PostingL
     Ok(spilled.unwrap_or_else(|| PostingLists::from_sorted_runs(runs, edge_count)))
 }
 
+/// Scores the targets of `sources` by the edges that rest on several users.
+pub(crate) fn score_shared_pairs(lists: &PostingLists, sources: &[(u64, f32)], items: &IndexedItems) -> SparseScores {
+    // The number of likes also covers a model whose edges have no marks.
+    let has_one_user =
+        |source| items.number_by_fingerprint(source).is_some_and(|number| items.entry(number).positives < 2);
+    let shared = Vec::from_iter(sources.iter().copied().filter(|(source, _)| !has_one_user(*source)));
+    lists.score_selected_edges(&shared, |weight| !is_single_user(weight))
+}
+
 #[derive(Debug)]
 struct GraphIndex(PostingLists);
 
 impl ChannelIndex for GraphIndex {
-    fn search<'a>(&'a self, query: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
+    fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
         let sources = query.history.sources();
         let weights = query.history_weights.iter().copied().chain(std::iter::repeat(1.0));
         let liked: Vec<(u64, f32)> = sources.liked.iter().copied().zip(weights).collect();
         let [mut history, recent] = self.0.score_each([&liked, &query.recent[SHORT_TERM]]);
         self.0.subtract_dislikes(&mut history, sources.disliked, query.dislike_factor());
-        Box::new(GraphSearch { history, recent })
+        let shared = query.is_public.then(|| score_shared_pairs(&self.0, &liked, items));
+        Box::new(GraphSearch { history, recent, shared })
     }
 
     fn edge_weights(&self, number: u32, sources: &[u64]) -> Option<Vec<f32>> {
@@ -105,6 +116,8 @@ struct GraphSearch {
     history: SparseScores,
     /// The scores from the last few likes alone.
     recent: SparseScores,
+    /// For a public list, the scores from the edges that rest on several users.
+    shared: Option<SparseScores>,
 }
 
 impl ChannelSearch for GraphSearch {
@@ -115,5 +128,6 @@ impl ChannelSearch for GraphSearch {
     fn score(&self, number: u32, scores: &mut ChannelScores) {
         scores.graph = self.history.get(number);
         scores.recent_graph = self.recent.get(number);
+        scores.has_shared_pair = self.shared.as_ref().is_some_and(|shared| shared.get(number) > 0.0);
     }
 }

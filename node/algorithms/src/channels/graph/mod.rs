@@ -15,7 +15,7 @@ mod update;
 pub(crate) mod worker;
 
 pub use channel::GraphChannel;
-pub(crate) use channel::merge_neighbour_parts;
+pub(crate) use channel::{merge_neighbour_parts, score_shared_pairs};
 pub use global::GraphGlobal;
 pub use serving::GraphQuery;
 pub use worker::{GraphBlob, GraphRequest};
@@ -216,6 +216,10 @@ impl PairCounting for CooccurrenceCounting {
             }
         }
         counts
+    }
+
+    fn serves_public_lists(&self) -> bool {
+        true
     }
 
     fn build_ranker(&self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker> {

@@ -29,6 +29,7 @@ use docent_train::worker::{
     ItemNumbering, PartWriter, PublishedOutput, TrainingSession, VirtualWorkerStates, WorkerUsers,
 };
 use docent_train::{TrainError, TrainResponse, VIRTUAL_WORKERS, WorkerAssignment, wire};
+use docent_types::upgrade::Feature;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -114,6 +115,11 @@ pub(crate) trait PairCounting: Send + Sync {
 
     /// Returns, for each referenced item, the number of pairs that it forms as a source in the users' histories.
     fn pair_counts(&self, side: &UserSide) -> Vec<u64>;
+
+    /// Returns true if public lists use the edges that several users share, so that the others must be marked.
+    fn serves_public_lists(&self) -> bool {
+        false
+    }
 
     /// Returns a ranker for the weight matrix, which has one row per source.
     fn build_ranker(&self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker>;
@@ -451,8 +457,14 @@ impl NeighbourWorker {
             ItemNorm::Positives | ItemNorm::Length { .. } => Vec::new(),
         };
         let min_users = self.min_users_per_pair()?;
-        let work =
-            move || Arc::new(EdgeWeighting::new(&settings, &positives, &user_weight_sums).with_min_users(min_users));
+        let marks_single_users = self.marks_single_users();
+        let work = move || {
+            Arc::new(
+                EdgeWeighting::new(&settings, &positives, &user_weight_sums)
+                    .with_min_users(min_users)
+                    .with_single_user_marks(marks_single_users),
+            )
+        };
         let weighting = self.session.compute(work).await?;
         self.state.lock().weighting = Some(weighting.clone());
         Ok(weighting)
@@ -461,6 +473,10 @@ impl NeighbourWorker {
     /// Returns the number of users who must share a pair of items for it to become an edge.
     fn min_users_per_pair(&self) -> Result<u32, TrainError> {
         Ok(self.session.item_input()?.schema().anonymity_threshold)
+    }
+
+    fn marks_single_users(&self) -> bool {
+        self.pairing.serves_public_lists() && self.session.request.cluster_format >= Feature::PublicAnonymity.format()
     }
 
     /// Pulls a blob with one number per item from every user worker, and returns the sums.
@@ -514,9 +530,14 @@ impl NeighbourWorker {
         };
         let threads = self.session.threads();
         let changed_sources = self.changed_sources()?;
-        let min_users = self.min_users_per_pair()?;
+        let counts_users = self.min_users_per_pair()? > 1 || self.marks_single_users();
         let count = move || {
-            into_bytes(graph::encode_counts(threads, histories.index(changed_sources.as_deref()), &sources, min_users))
+            into_bytes(graph::encode_counts(
+                threads,
+                histories.index(changed_sources.as_deref()),
+                &sources,
+                counts_users,
+            ))
         };
         self.session.compute(move || chunks.get_or_init(count).clone()).await?.map(BlobContent::Chunks)
     }

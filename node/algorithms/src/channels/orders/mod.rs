@@ -6,7 +6,9 @@
 
 use super::graph::memory::estimate_neighbour_memory;
 use super::graph::worker::{NeighbourWorker, PairCounting};
-use super::graph::{GraphAlgorithm, GraphGlobal, NeighbourDriver, merge_neighbour_parts, neighbour_count};
+use super::graph::{
+    GraphAlgorithm, GraphGlobal, NeighbourDriver, merge_neighbour_parts, neighbour_count, score_shared_pairs,
+};
 use super::{
     CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, ChannelTrainer,
     CompositeQuery, EventTypeTable,
@@ -137,10 +139,6 @@ impl OrderCounting {
         let orders = group_into_orders(purchases, |event| side.referenced_item(user, event.item));
         orders.into_values().filter(|order| order.len() <= MAX_ORDER_ITEMS).map(Vec::from_iter).collect()
     }
-
-    fn all_orders(&self, side: &UserSide) -> Vec<Vec<u32>> {
-        (0..side.adjacency.row_count()).flat_map(|user| self.orders(side, user)).collect()
-    }
 }
 
 impl PairCounting for OrderCounting {
@@ -150,15 +148,24 @@ impl PairCounting for OrderCounting {
 
     fn index_histories(&self, side: &UserSide, item_numbers: &[u32], item_count: usize) -> HistoryIndex {
         let settings = filter_settings(item_count);
-        let orders = self.all_orders(side);
+        let mut orders = Vec::new();
+        let mut owners = Vec::new();
+        for user in 0..side.adjacency.row_count() {
+            orders.extend(self.orders(side, user));
+            owners.resize(orders.len(), user as u32);
+        }
         let weights = orders.iter().map(|order| settings.user_pair_weight(order.len(), item_count)).collect();
         let mut numbered = orders.iter().map(|order| order.iter().map(|item| item_numbers[*item as usize]).collect());
-        HistoryIndex::new(&mut numbered, item_count, PairWeights::PerUser(weights))
+        HistoryIndex::new(&mut numbered, item_count, PairWeights::PerUser(weights)).with_owners(owners)
     }
 
     /// Returns zeros, because only an update needs these counts, and orders are always counted afresh.
     fn pair_counts(&self, side: &UserSide) -> Vec<u64> {
         vec![0; side.referenced_items.len()]
+    }
+
+    fn serves_public_lists(&self) -> bool {
+        true
     }
 
     fn build_ranker(&self, by_source: AdjacencyMatrix) -> Arc<dyn EvaluationRanker> {
@@ -170,8 +177,12 @@ impl PairCounting for OrderCounting {
 struct OrdersIndex(PostingLists);
 
 impl ChannelIndex for OrdersIndex {
-    fn search<'a>(&'a self, query: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
-        let scores = self.0.score_weighted_sources(&query.last_visit);
+    fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
+        let scores = if query.is_public {
+            score_shared_pairs(&self.0, &query.last_visit, items)
+        } else {
+            self.0.score_weighted_sources(&query.last_visit)
+        };
         Box::new(OrdersSearch { scores, must_fill_response: query.is_bought_together })
     }
 }

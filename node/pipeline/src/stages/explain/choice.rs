@@ -77,6 +77,12 @@ impl ListEvidence<'_> {
     pub(super) fn named_items(&self, item: &RecommendedItem, row: &RowEvidence) -> Vec<RecommendationReason> {
         let contributions = match (item.source, self.subject) {
             (ItemSource::Similar, QuerySubject::Similar(viewed_id)) => vec![(viewed_id.clone(), item.score)],
+            // The strengths do not tell which of a cart's items only one customer has bought with this one.
+            (ItemSource::BoughtTogether, QuerySubject::BoughtTogether(cart))
+                if cart.len() > 1 && self.evidence == SimilarityEvidence::SharedPairsAndContent =>
+            {
+                Vec::new()
+            }
             (ItemSource::BoughtTogether, _) => {
                 let in_same_order = row.measured.effects.iter().filter(|effect| effect.order_strength > 0.0);
                 in_same_order.map(|effect| (effect.item_id.clone(), effect.order_strength)).collect()

@@ -52,7 +52,12 @@ impl TableSearch {
     /// Returns a filter that has only the search's exclusions.
     pub(super) fn popularity_filter(&self) -> PopularityFilter<'_> {
         let seen_fingerprints = self.seen.as_slice();
-        PopularityFilter { exclude: &self.excluded_ids, seen_fingerprints, ..Default::default() }
+        PopularityFilter {
+            exclude: &self.excluded_ids,
+            seen_fingerprints,
+            is_public: self.request.is_public,
+            ..Default::default()
+        }
     }
 
     fn model_request<'a>(&'a self, query: &'a EncodedQuery, tier: BoostTier<'a>) -> RetrievalRequest<'a> {

@@ -59,5 +59,6 @@ fn a_pseudonymous_export_has_no_value_that_identifies_a_person() {
         assert_eq!(exported.matches("basic").count(), PEOPLE);
         assert_eq!(exported.contains("order-7"), command[1] == "events");
     }
-    assert!(!must(client.get("/v1/users?pseudonymous=true")).to_string().contains("planted"));
+    let listed = cluster.run_cli(&["users", "list", "--pseudonymous", "--output", "json"]).unwrap();
+    assert!(listed.contains("basic") && !listed.contains("planted"), "{listed}");
 }

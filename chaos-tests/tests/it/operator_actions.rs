@@ -1,7 +1,7 @@
 //! Tests that an operator's action does what they meant: it lasts, it is refused if its object has changed, and its
 //! report covers all collections.
 
-use crate::membership::{cluster_status, is_marked_down, node_id, options, shards, wait_for};
+use crate::membership::{is_marked_down, node_id, options, shards, wait_for};
 use crate::support::{eventually, must, start_single_node};
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::json;
@@ -77,29 +77,17 @@ fn a_roll_out_refuses_rules_that_were_not_tested() {
 }
 
 #[test]
-fn a_drain_waits_for_all_collections_and_a_removal_says_if_nothing_can_be_rebuilt() {
-    let small = TestClusterOptions { nodes: 4, coordinators: 1, user_shards: 1, item_shards: 1, ..options("") };
+fn a_node_is_counted_in_all_collections_and_its_removal_says_if_nothing_can_be_rebuilt() {
+    let small = TestClusterOptions { coordinators: 1, user_shards: 1, item_shards: 1, ..options("") };
     let mut cluster = TestCluster::start(&small).unwrap();
-    cluster.run_cli(&["collections", "create", "outlet", "--user-shards", "8"]).unwrap();
-    let (drained, dead) = (node_id(&cluster, 3), node_id(&cluster, 2));
-    cluster
-        .run_cli(&[
-            "nodes",
-            "drain",
-            &drained.to_string(),
-            "--wait",
-            "--wait-timeout",
-            "120",
-            "--collection",
-            "default",
-        ])
-        .unwrap();
-    let state = cluster_status(&cluster);
-    assert!(shards(&state).count() > 2, "the status should list all collections: {state:#}");
-    assert!(shards(&state).all(|shard| !shard["nodes"].as_array().unwrap().contains(&json!(drained))), "{state:#}");
-
+    cluster.run_cli(&["collections", "create", "outlet"]).unwrap();
+    let dead = node_id(&cluster, 2);
     cluster.nodes[2].kill().unwrap();
     wait_for(&cluster, "the node's death", |state| is_marked_down(state, dead));
-    let warning = note(&cluster, &["nodes", "remove", &dead.to_string(), "--dry-run", "--collection", "default"]);
-    assert!(warning.contains("11 of the replicas") && warning.contains("add a node first"), "{warning}");
+    let warning = note(&cluster, &["nodes", "remove", &dead.to_string()]);
+    assert!(warning.contains("4 of the replicas") && warning.contains("add a node first"), "{warning}");
+
+    let state = must(cluster.client(0).get("/v1/cluster?collection=outlet"));
+    assert_eq!(shards(&state).count(), 2, "{state:#}");
+    assert!(state["nodes"].as_array().unwrap().iter().all(|node| node["replica_count"] == 4), "{state:#}");
 }

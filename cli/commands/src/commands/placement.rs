@@ -301,10 +301,6 @@ fn count_remaining_moves(state: &v1::Cluster, change: &Change) -> usize {
     remaining.max(in_progress)
 }
 
-/// Counts a node's replicas in all collections, although the status may list the shards of only one.
 fn count_replicas_on(state: &v1::Cluster, node: u64) -> usize {
-    if let Some(count) = state.nodes.iter().find(|member| member.id == node).and_then(|member| member.replica_count) {
-        return count as usize;
-    }
     state.shards.iter().filter(|shard| shard.nodes.contains(&node) || shard.serving_nodes.contains(&node)).count()
 }

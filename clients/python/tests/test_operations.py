@@ -182,7 +182,9 @@ def test_every_kind_of_list_comes_from_a_trained_model(docent):
     second = docent.train(dim=4, holdout=0, epochs=1, activate=False)
     assert second["state"] == "staged"
     docent.activate_model(second["version"], force=True)
-    assert docent.rollback_model()["version"] == first["version"]
+    assert docent.rollback_model(if_live=second["version"], to=first["version"])["version"] == first["version"]
+    with pytest.raises(ApiError, match="the live version has changed"):
+        docent.rollback_model(if_live=second["version"])
     job = docent.start_training(dim=64, holdout=0, epochs=500)
     docent.cancel_job(job["id"])
     with pytest.raises(TrainingError, match="cancelled"):

@@ -16,6 +16,6 @@ export type { EventInput, SendOptions } from "./events/sender.js";
 export type * from "./generated/openapi.js";
 export type { AudienceOptions } from "./resources/audience.js";
 export type { ScenarioEditOptions } from "./resources/scenarios.js";
-export type { WaitOptions } from "./resources/training.js";
+export type { RollbackOptions, WaitOptions } from "./resources/training.js";
 export type { QueryOf, RequestParts, ResponseOf, Schemas } from "./routes.js";
 export type { CallOptions } from "./transport/budget.js";

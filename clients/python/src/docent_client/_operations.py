@@ -680,13 +680,21 @@ class Operations(ABC):
         response = await self._call("GET", "/v1/models")
         return [Model(model) for model in response["models"]]
 
-    async def activate_model(self, version: int, *, force: bool = False) -> None:
-        """Makes a version live. With `force`, it does so even if the version is worse than the live one."""
-        await self._call("POST", f"/v1/models/{quote_id(version)}:activate", params={"force": force})
+    async def activate_model(self, version: int, *, force: bool = False, if_live: int | None = None) -> None:
+        """Makes a version live. With `force`, it does so even if the version is worse than the live one.
 
-    async def rollback_model(self) -> types.ActivateModelResponse:
-        """Returns to the version that was live before."""
-        result: types.ActivateModelResponse = (await self.request("POST", "/v1/models:rollback")).json()
+        With `if_live`, the cluster refuses unless that version is live; 0 stands for none.
+        """
+        path = f"/v1/models/{quote_id(version)}:activate"
+        await self.request("POST", path, params={"force": force, "if_live": if_live}, idempotent=if_live is None)
+
+    async def rollback_model(self, *, if_live: int | None = None, to: int | None = None) -> types.ActivateModelResponse:
+        """Returns to the version that was live before. Automatic updates pause until you make a newer one live.
+
+        The cluster refuses if `if_live` is not the live version, or `to` is not the one before it.
+        """
+        response = await self.request("POST", "/v1/models:rollback", params={"if_live": if_live, "to": to})
+        result: types.ActivateModelResponse = response.json()
         return result
 
     async def item_vectors(self, version: int | None = None, *, timeout: float = _DEFAULT_EXPORT_TIMEOUT_S) -> Vectors:
@@ -810,9 +818,15 @@ class Operations(ABC):
 
     # Scenarios and experiments
 
-    async def put_scenario(self, name: str, **rules: Unpack[types.Scenario]) -> types.Scenario:
-        """Creates or replaces a named set of business rules, for the option `scenario` of lists and for arms."""
-        scenario: types.Scenario = await self._call("PUT", f"/v1/scenarios/{quote_id(name)}", rules)
+    async def put_scenario(
+        self, name: str, *, if_revision: int | None = None, **rules: Unpack[types.Scenario]
+    ) -> types.Scenario:
+        """Creates or replaces a named set of business rules, for the option `scenario` of lists and for arms.
+
+        With `if_revision`, the cluster refuses unless the scenario has that revision; 0 means that it must not exist.
+        """
+        path = f"/v1/scenarios/{quote_id(name)}"
+        scenario: types.Scenario = await self._call("PUT", path, rules, params={"if_revision": if_revision})
         return scenario
 
     async def list_scenarios(self) -> dict[str, types.Scenario]:
@@ -820,9 +834,9 @@ class Operations(ABC):
         response: types.ListScenariosResponse = await self._call("GET", "/v1/scenarios")
         return response["scenarios"]
 
-    async def delete_scenario(self, name: str) -> None:
-        """Deletes a scenario that no running experiment uses."""
-        await self._call("DELETE", f"/v1/scenarios/{quote_id(name)}")
+    async def delete_scenario(self, name: str, *, if_revision: int | None = None) -> None:
+        """Deletes a scenario that no running experiment uses. With `if_revision`, it must have that revision."""
+        await self._call("DELETE", f"/v1/scenarios/{quote_id(name)}", params={"if_revision": if_revision})
 
     async def start_experiment(
         self, name: str, arms: Sequence[types.ArmRequest], **options: Unpack[ExperimentOptions]
@@ -856,11 +870,17 @@ class Operations(ABC):
             experiment = await self.get_experiment(name)
         return experiment
 
-    async def roll_out_experiment(self, name: str, arm: str | None = None) -> Experiment:
-        """Gives all users the scenario and the version of `arm`, by default the winner, and ends the experiment."""
+    async def roll_out_experiment(
+        self, name: str, arm: str | None = None, *, if_fingerprint: str | None = None, force: bool = False
+    ) -> Experiment:
+        """Gives all users the scenario and the version of `arm`, by default the winner, and ends the experiment.
+
+        The cluster refuses if the arm no longer has `if_fingerprint` or, without `force`, if its scenarios were edited
+        after the experiment ended.
+        """
         await self._send_tracked_events_first()
-        query = "" if arm is None else f"?arm={quote_id(arm)}"
-        return Experiment(await self._call("POST", f"/v1/experiments/{quote_id(name)}/roll-out{query}"))
+        params = {"arm": arm, "if_fingerprint": if_fingerprint, "force": force or None}
+        return Experiment(await self._call("POST", f"/v1/experiments/{quote_id(name)}/roll-out", params=params))
 
     async def delete_experiment(self, name: str) -> None:
         """Deletes an ended experiment with its results."""

@@ -1016,7 +1016,10 @@ export interface paths {
     };
     get?: never;
     put?: never;
-    /** Roll back to the previous live version */
+    /**
+     * Roll back to the previous live version
+     * @description No schedule, daily job or job that was already running replaces that version. Automatic updates resume when you train a model that goes live, or activate a newer version.
+     */
     post: operations["roll_back_model"];
     delete?: never;
     options?: never;
@@ -1850,6 +1853,8 @@ export interface components {
        * @description Number of activations, rollbacks and changes of the split so far.
        */
       epoch: number;
+      /** @description After a rollback: which automatic updates it pauses, and how to resume them. */
+      pause_reason?: string | null;
       /**
        * Format: int64
        * @description The previously live version, to which a rollback returns.
@@ -3084,7 +3089,7 @@ export interface components {
       /** @description What to do about it, with commands in backticks. */
       fix: string;
       /**
-       * @description One of `no_events`, `undeclared_type`, `missing_value`, `outside_scale`, `negative_values`,
+       * @description One of `no_events`, `undeclared_type`, `missing_value`, `outside_scale`, `unused_value`, `negative_values`,
        *     `timestamp_in_seconds`, `future_timestamps`, `same_timestamp`, `no_recent_events`, `few_likes`,
        *     `single_event_users`, `dominant_user`, `dominant_item`, `items_without_metadata`, `items_without_title`,
        *     `narrow_lists`, `suspected_burst` and `exposure_incomplete`, or `collector_` followed by the reason why the
@@ -3459,6 +3464,8 @@ export interface components {
     /** @description An arm with its results. */
     ExperimentArm: {
       clicks: components["schemas"]["ArmMetric"];
+      /** @description Changes with everything that a roll-out of the arm would copy, activate or replace. Send it as `if_fingerprint`. */
+      fingerprint?: string;
       /** @description Name of the arm. */
       name: string;
       purchases: components["schemas"]["ArmMetric"];
@@ -3483,6 +3490,8 @@ export interface components {
        */
       stopped_ms?: number | null;
       total_revenue: components["schemas"]["ArmMetric"];
+      /** @description Those of the arm's and the experiment's scenarios that were edited after the end. Empty after a roll-out. */
+      untested_scenarios?: string[];
       /**
        * Format: int64
        * @description Number of users for whom a list was requested, even if it was empty.
@@ -4450,6 +4459,12 @@ export interface components {
       query_addr?: string;
       /**
        * Format: int64
+       * @description Replicas that the node hosts in all collections, whichever the request names. A drain is complete at 0. Absent
+       *     for a coordinator, and for the key of a collection.
+       */
+      replica_count?: number | null;
+      /**
+       * Format: int64
        * @description For a member that is down, the age of its last heartbeat. Absent if the leading coordinator has never had one.
        */
       seconds_since_last_seen?: number | null;
@@ -4537,6 +4552,8 @@ export interface components {
       held_back?: string | null;
       imported_ranker?: null | components["schemas"]["ModelImport"];
       imported_vectors?: null | components["schemas"]["ModelImport"];
+      /** @description True for the version that was live before, to which a rollback returns. */
+      is_rollback_target?: boolean;
       /**
        * Format: int64
        * @description Id of the job that trained it.
@@ -7566,6 +7583,10 @@ export interface operations {
       query?: {
         /** @description Name of the arm, whatever the verdict is. Default: the winner */
         arm?: string;
+        /** @description Refuse the request unless the arm still has this `fingerprint` */
+        if_fingerprint?: string;
+        /** @description Roll the arm out even if it has `untested_scenarios`. Default: false */
+        force?: boolean;
       };
       header?: never;
       path: {
@@ -9156,6 +9177,8 @@ export interface operations {
       query?: {
         /** @description Activate the version even if it is worse than the live one. Default: false */
         force?: boolean;
+        /** @description Refuse the request unless this version is live. 0 stands for none */
+        if_live?: number;
       };
       header?: never;
       path: {
@@ -9179,7 +9202,12 @@ export interface operations {
   };
   roll_back_model: {
     parameters: {
-      query?: never;
+      query?: {
+        /** @description Refuse the request unless this version is live */
+        if_live?: number;
+        /** @description Refuse the request unless this is the version that was live before */
+        to?: number;
+      };
       header?: never;
       path?: never;
       cookie?: never;

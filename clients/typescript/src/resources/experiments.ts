@@ -1,7 +1,7 @@
 // The calls that run experiments and read their results.
 
 import type * as api from "../generated/openapi.js";
-import { awaitDeletion, Resource } from "../routes.js";
+import { awaitDeletion, type QueryOf, Resource } from "../routes.js";
 import type { CallOptions } from "../transport/budget.js";
 
 /** Experiments, which split users between scenarios or model versions. */
@@ -31,8 +31,15 @@ export class ExperimentsResource extends Resource {
     return this.routes.json("post", "/v1/experiments/{name}/end", { path: { name } }, options);
   }
 
-  /** Gives all users the scenario and the version of `arm`, by default the winner, and ends the experiment. */
-  rollOut(name: string, query: { arm?: string } = {}, options?: CallOptions): Promise<api.Experiment> {
+  /**
+   * Gives all users the scenario and the version of `arm`, by default the winner, and ends the experiment. Throws
+   * `conflict` if the arm no longer has `if_fingerprint` or, without `force`, if it has `untested_scenarios`.
+   */
+  rollOut(
+    name: string,
+    query: QueryOf<"post", "/v1/experiments/{name}/roll-out"> = {},
+    options?: CallOptions,
+  ): Promise<api.Experiment> {
     return this.routes.json("post", "/v1/experiments/{name}/roll-out", { path: { name }, query }, options);
   }
 

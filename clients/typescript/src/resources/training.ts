@@ -7,6 +7,14 @@ import { sleep, type CallOptions } from "../transport/budget.js";
 import { UPLOAD_POLICY, withUploadTimeout } from "./imports.js";
 
 const POLL_INTERVAL_MS = 250;
+/** The options of a rollback. If one of these versions differs, the call throws `conflict`. */
+export interface RollbackOptions extends CallOptions {
+  /** The version that must be live. */
+  ifLive?: number;
+  /** The version that must have been live before. */
+  to?: number;
+}
+
 /** For this long, a node may not know a job that another node has just queued. */
 const MAX_METADATA_LAG_MS = 10_000;
 
@@ -128,9 +136,10 @@ export class ModelsResource extends Resource {
     return this.routes.json("post", "/v1/models/{version}:activate", { path: { version }, query }, options);
   }
 
-  /** Makes the previous version the live one again. */
-  rollBack(options?: CallOptions): Promise<api.ActivateModelResponse> {
-    return this.routes.json("post", "/v1/models:rollback", {}, options);
+  /** Makes the previous version the live one again. Automatic updates pause until you make a newer one live. */
+  rollBack(options?: RollbackOptions): Promise<api.ActivateModelResponse> {
+    const query = { if_live: options?.ifLive, to: options?.to };
+    return this.routes.json("post", "/v1/models:rollback", { query }, options);
   }
 
   /** Opens an upload of item vectors or of a ranker. Send them with `putChunk`, and then call `importUpload`. */

@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
 
@@ -23,7 +24,8 @@ export function launchChromium() {
   const candidates = process.env.PATH.split(delimiter).map((directory) => join(directory, "chromium"));
   const executablePath = candidates.find(existsSync);
   assert.ok(executablePath, "chromium is not on the PATH; `make test-web` installs it");
-  return chromium.launch({ executablePath, timeout: TIMEOUT_MS });
+  // People's browsers keep the pages that they leave, with everything in their memory. Playwright turns that off.
+  return chromium.launch({ executablePath, timeout: TIMEOUT_MS, ignoreDefaultArgs: ["--disable-back-forward-cache"] });
 }
 
 export class ConsolePage {
@@ -45,6 +47,35 @@ export class ConsolePage {
     tab.page = await context.newPage();
     await tab.#watch(allowedPrefixes);
     return tab;
+  }
+
+  /** Opens another blank tab in the same browser profile. */
+  async openSibling(allowedPrefixes) {
+    const tab = new ConsolePage();
+    tab.page = await this.page.context().newPage();
+    await tab.#watch(allowedPrefixes);
+    return tab;
+  }
+
+  /** Chooses another collection, which loads a new page and leaves this one in the back/forward cache. */
+  async switchCollection(name) {
+    await this.page.evaluate(() => addEventListener("pageshow", (event) => (window.isRestored = event.persisted)));
+    await this.page.getByRole("combobox", { name: "Collection" }).selectOption(name);
+    await this.page.waitForURL((url) => url.searchParams.get("collection") === name);
+  }
+
+  /** Presses Back after `switchCollection`, and returns the text of the page once the cache has restored it. */
+  async goBackToCachedPage() {
+    // Playwright waits for a page to load, which a restored one does not, so this uses the debugger's protocol.
+    const devTools = await this.page.context().newCDPSession(this.page);
+    const evaluate = async (expression) => (await devTools.send("Runtime.evaluate", { expression })).result.value;
+    await evaluate("history.back()");
+    const deadlineMs = Date.now() + TIMEOUT_MS;
+    while (!(await evaluate("window.isRestored").catch(() => false))) {
+      assert.ok(Date.now() < deadlineMs, "the page did not come from the back/forward cache");
+      await sleep(100);
+    }
+    return evaluate("document.body.innerText");
   }
 
   async #watch(allowedPrefixes) {

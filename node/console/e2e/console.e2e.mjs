@@ -397,6 +397,15 @@ describe("a new user on three nodes", () => {
       .waitFor();
     await eventually(async () => assert.equal(await nodes.getByText("Up", { exact: true }).count(), 2));
     await tab.inspect("cluster-node-down");
+
+    await eventually(async () => {
+      const { nodes: members } = await client.cluster.get();
+      assert.equal(members.find(({ id }) => id === killedId).is_alive, false);
+    });
+    await link(`Node ${killedId}`, page.getByRole("group", { name: `Node ${killedId}` })).click();
+    await button(`Remove node ${killedId}…`).click();
+    await dialog().getByText("add a node first").waitFor();
+    await button("Not now").click();
   });
 
   step("loads every view and gets recommendations while the coordinators are down", async () => {

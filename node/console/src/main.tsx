@@ -6,19 +6,20 @@ import { QueryClientProvider } from "@tanstack/react-query";
 import { StrictMode } from "react";
 import { createRoot } from "react-dom/client";
 import { queryClient } from "@/api/queryClient";
-import { hasCredential, signOut } from "@/api/session";
+import { followSignOuts, hasCredential, showSignInPage } from "@/api/session";
 import { finishSingleSignOn, isReturnFromProvider } from "@/api/tokens";
 import { applyTheme } from "@/lib/theme";
 import { App } from "@/shell/App";
 
 applyTheme();
+followSignOuts();
 
 if (isReturnFromProvider()) {
   finishSingleSignOn().catch((error: Error) => {
     history.replaceState(null, "", location.pathname);
     // Anybody can make a link that looks like a failed sign-in, so it must not end a session.
     if (!hasCredential()) {
-      signOut(error.message);
+      showSignInPage(error.message);
     }
     render();
   });

@@ -207,10 +207,20 @@ describe("single sign-on", () => {
     provider.isHanging = false;
   });
 
-  step("signing out revokes the refresh token, and the provider asks again", async () => {
+  step("signing out ends the session in every tab and cached page, and the provider asks again", async () => {
     const { refreshToken } = await storedTokens();
     assert.ok(await provider.findRefreshToken(refreshToken));
-    await button("Sign out").click();
+    const other = await tab.openSibling([url, provider.issuer]);
+    await other.page.goto(url);
+    await other.page.getByRole("button", { name: "Sign in with single sign-on" }).click();
+    await other.page.getByText("ada@shop.example").waitFor();
+    await other.switchCollection("films");
+    await other.page.getByRole("button", { name: "Sign out" }).click();
+    await other.page.getByRole("heading", { name: "Sign in" }).waitFor();
+    assert.doesNotMatch(await other.goBackToCachedPage(), /ada@shop.example/);
+    await other.page.close();
+
+    await page.getByRole("heading", { name: "Sign in" }).waitFor();
     assert.equal(await storedTokens(), null);
     await eventually(async () => assert.equal(await provider.findRefreshToken(refreshToken), undefined));
     provider.tokenLifetimeS = 15;

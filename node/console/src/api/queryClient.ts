@@ -2,7 +2,7 @@
 
 import { MutationCache, QueryCache, QueryClient } from "@tanstack/react-query";
 import { errorStatus } from "./errors";
-import { hasCredential, session, signOut } from "./session";
+import { hasCredential, session, showSignInPage } from "./session";
 
 export const queryClient = new QueryClient({
   queryCache: new QueryCache({ onError: signOutIfUnauthenticated }),
@@ -21,6 +21,6 @@ session.subscribe(() => queryClient.clear());
 function signOutIfUnauthenticated(error: Error): void {
   const { signIn } = session.get();
   if (errorStatus(error) === 401 && signIn === undefined) {
-    signOut(hasCredential() ? error.message : undefined);
+    showSignInPage(hasCredential() ? error.message : undefined);
   }
 }

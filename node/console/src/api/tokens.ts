@@ -2,15 +2,31 @@
 
 import { readStored, writeStored } from "@/lib/storage";
 import type { SignInSettings, Tokens } from "./provider";
+import { markSignIn } from "./signOutMark";
 
 const RENEWAL_RETRY_MS = 15_000;
 
-let tokens: Tokens | undefined = JSON.parse(readStored("sessionStorage", "tokens") ?? "null") ?? undefined;
+let tokens = readStoredTokens();
 /** The running renewal. Requests share it, because a provider may accept each refresh token only once. */
 let renewal: Promise<void> | undefined;
 
 export function hasTokens(): boolean {
   return tokens !== undefined;
+}
+
+function readStoredTokens(): Tokens | undefined {
+  return JSON.parse(readStored("sessionStorage", "tokens") ?? "null") ?? undefined;
+}
+
+/** Takes over the tokens that another page of this tab has stored. Returns true if they are still the same person's. */
+export function reloadTokens(): boolean {
+  const stored = readStoredTokens();
+  const isSamePerson = stored?.subject === tokens?.subject;
+  // A running renewal is discarded if the object changes.
+  if (stored?.idToken !== tokens?.idToken) {
+    tokens = stored;
+  }
+  return isSamePerson;
 }
 
 function setTokens(value: Tokens | undefined): void {
@@ -44,21 +60,24 @@ export function isReturnFromProvider(): boolean {
 export async function finishSingleSignOn(): Promise<void> {
   const { redeemCode } = await import("./provider");
   const result = await redeemCode(new URLSearchParams(location.search));
+  markSignIn();
   setTokens(result.tokens);
   writeStored("localStorage", "hasSignedOut", undefined);
   location.replace(result.returnUrl);
 }
 
-/** Forgets the tokens. If the viewer asked for that, the next person at this browser must authenticate again. */
-export function discardTokens({ isRequested }: { isRequested: boolean }): void {
+/** Has the provider ask the next person at this browser who they are, although it still knows the last one. */
+export function requireAuthentication(): void {
+  writeStored("localStorage", "hasSignedOut", "true");
+}
+
+/** Forgets the tokens, and revokes the refresh token. */
+export function discardTokens(): void {
   const discarded = tokens;
   if (discarded === undefined) {
     return;
   }
   setTokens(undefined);
-  if (isRequested) {
-    writeStored("localStorage", "hasSignedOut", "true");
-  }
   import("./provider")
     .then(({ revoke }) => revoke(discarded))
     .catch((error) => console.warn("cannot revoke the refresh token", error));

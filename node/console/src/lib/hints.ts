@@ -32,7 +32,7 @@ const REWRITES: [RegExp, string][] = [
   [/(import a file|import the catalog) with `docent import \w+`/, "$1 by dropping it on this page"],
   [/with `docent items take-down`/, "with “Take down” on its page"],
   [/`docent models rollback`/, "“Roll back” under Models"],
-  [/`docent models activate VERSION --force`/, "“Activate” and “Force the activation” under Models"],
+  [/`docent models activate \w+ --force`/, "“Activate” and “Force the activation” under Models"],
   [/with `docent shards (split|cancel) SHARD`/, "by selecting it under Cluster"],
   [/run `docent nodes remove ID`/, "select it under Cluster and remove it"],
   [/(see|in|with) `docent (status|shards list)`/, "$1 the page Cluster"],

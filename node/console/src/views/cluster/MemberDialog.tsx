@@ -20,7 +20,8 @@ export function MemberDialog({ member, overview, onClose }: { member: Member; ov
 
   const nodeCondition = nodeConditions(overview).get(member.id);
   const isNode = nodeCondition !== undefined;
-  const replicaCount = overview.cluster.shards.filter((shard) => shard.nodes.includes(member.id)).length;
+  const shownCount = overview.cluster.shards.filter((shard) => shard.nodes.includes(member.id)).length;
+  const replicaCount = member.replica_count ?? shownCount;
   const secondsSinceSeen = member.seconds_since_last_seen;
   const actions = isNode && mayChangePlacement ? availableActions(member, nodeCondition, replicaCount) : [];
   return (
@@ -36,6 +37,7 @@ export function MemberDialog({ member, overview, onClose }: { member: Member; ov
             value: secondsSinceSeen == null ? undefined : `${formatDuration(secondsSinceSeen)} ago`,
           },
           { label: "Replicas", value: isNode ? replicaCount : undefined },
+          { label: "Of those on this page", value: replicaCount === shownCount ? undefined : shownCount },
           { label: "Zone", value: member.zone || undefined },
           { label: "Client address", value: member.query_addr },
           { label: "Internal address", value: member.internal_addr },

@@ -15,7 +15,8 @@ export function drainNode(node: number): PlacementAction {
   return {
     request: { action: "drain", node },
     label: `Drain node ${node}`,
-    consequence: "Its leaderships and replicas move to other nodes. It keeps serving clients, and you can resume it.",
+    consequence:
+      "Its leaderships and replicas in all collections move to other nodes. It keeps serving clients, and you can resume it.",
     successMessage: `Node ${node} is draining.`,
   };
 }
@@ -33,7 +34,7 @@ export function removeNode(node: number): PlacementAction {
   return {
     request: { action: "remove", node },
     label: `Remove node ${node}`,
-    consequence: "It can never rejoin under this id. Any replicas that it has are rebuilt on other nodes.",
+    consequence: "It can never rejoin under this id. This affects all collections.",
     successMessage: `Node ${node} was removed.`,
     isIrreversible: true,
   };

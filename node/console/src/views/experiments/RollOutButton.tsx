@@ -5,21 +5,22 @@ import { Rocket } from "lucide-react";
 import { useState } from "react";
 import { client } from "@/api/client";
 import { useIsAllowed } from "@/api/queries";
-import { ActionDialog, Button, Notice } from "@/ui";
+import { formatList } from "@/lib/format";
+import { ActionDialog, Button, Checkbox, Notice } from "@/ui";
 
 export function RollOutButton({ experiment }: { experiment: Experiment }) {
-  // The dialog keeps the arm for which it was opened, even if the verdict changes meanwhile.
-  const [armName, setArmName] = useState<string>();
+  // The dialog keeps what it was opened for. If that changes meanwhile, the cluster refuses the roll-out.
+  const [chosen, setChosen] = useState<{ experiment: Experiment; armName: string }>();
   const isAllowed = useIsAllowed("roll_out_experiment");
   const { winner } = experiment.verdict;
   return (
     <>
       {isAllowed && winner != null && experiment.rolled_out_arm == null && (
-        <Button variant="primary" icon={Rocket} onClick={() => setArmName(winner)}>
+        <Button variant="primary" icon={Rocket} onClick={() => setChosen({ experiment, armName: winner })}>
           Roll out the winner
         </Button>
       )}
-      {armName && <RollOutDialog experiment={experiment} armName={armName} onClose={() => setArmName(undefined)} />}
+      {chosen && <RollOutDialog {...chosen} onClose={() => setChosen(undefined)} />}
     </>
   );
 }
@@ -31,12 +32,14 @@ interface RollOutDialogProps {
 }
 
 function RollOutDialog({ experiment, armName, onClose }: RollOutDialogProps) {
-  const { scenario, version, schedule } = experiment.arms.find(({ name }) => name === armName)!;
+  const arm = experiment.arms.find(({ name }) => name === armName)!;
+  const { scenario, version, schedule, fingerprint, untested_scenarios: untested = [] } = arm;
+  const [isForced, setIsForced] = useState(false);
   const hasOwnScenario = scenario != null && scenario !== experiment.scenario;
   const hasNoTarget = hasOwnScenario && experiment.scenario == null;
 
   async function rollOut(): Promise<string> {
-    await client.experiments.rollOut(experiment.name, { arm: armName });
+    await client.experiments.rollOut(experiment.name, { arm: armName, if_fingerprint: fingerprint, force: isForced });
     return `Rolled out ${armName}.`;
   }
 
@@ -53,6 +56,14 @@ function RollOutDialog({ experiment, armName, onClose }: RollOutDialogProps) {
           All requests took part, so there is no scenario that {scenario} could replace. Add its rules to the scenarios
           that should have them.
         </Notice>
+      ) : untested.length > 0 ? (
+        <>
+          <Notice tone="warning" title="These rules were not tested">
+            Somebody has changed {formatList(untested)} since the experiment ended, so users would not get what this arm
+            got.
+          </Notice>
+          <Checkbox label="Roll out the rules as they are now" isChecked={isForced} onChange={setIsForced} />
+        </>
       ) : (
         <p>All users get what this arm got. The experiment ends, and its results are kept.</p>
       )}

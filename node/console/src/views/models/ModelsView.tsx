@@ -3,16 +3,17 @@
 import "./models.css";
 import { Play, Undo2 } from "lucide-react";
 import { useState } from "react";
-import { useIsAllowed, useModels } from "@/api/queries";
+import { useIsAllowed, useModels, useOverview } from "@/api/queries";
+import { toSentence } from "@/lib/format";
 import { navigate, useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
-import { Button, Page, Permitted, Tabs } from "@/ui";
+import { Button, Notice, Page, Permitted, Tabs } from "@/ui";
 import { CompareTab } from "./compare/CompareTab";
 import { JobsTab } from "./jobs/JobsTab";
 import { JobReportPage } from "./report/JobReportPage";
 import { SchedulesTab } from "./training/SchedulesTab";
 import { TrainDialog } from "./training/TrainDialog";
-import { RollBackDialog } from "./versions/ActivationDialogs";
+import { type Rollback, RollBackDialog } from "./versions/ActivationDialogs";
 import { VersionsTab } from "./versions/VersionsTab";
 
 const TABS = [
@@ -42,6 +43,7 @@ export default function ModelsView() {
       actions={canRead && <ModelActions />}
     >
       <Permitted operation="list_jobs" roles="train or operate">
+        <PausedUpdatesNotice />
         <Tabs label="Models" tabs={tabs} />
         <currentTab.component />
       </Permitted>
@@ -49,29 +51,40 @@ export default function ModelsView() {
   );
 }
 
+function PausedUpdatesNotice() {
+  const cluster = useOverview().data?.cluster;
+  if (cluster?.model_updates !== "paused" || cluster.model_updates_reason == null) {
+    return null;
+  }
+  return (
+    <Notice tone="neutral" title="Automatic updates are paused">
+      {toSentence(cluster.model_updates_reason)}
+    </Notice>
+  );
+}
+
 function ModelActions() {
   const { segments, params } = useRoute();
-  const [isRollingBack, setIsRollingBack] = useState(false);
+  // The dialog keeps the versions for which it was opened. If they change meanwhile, the cluster refuses the rollback.
+  const [rollback, setRollback] = useState<Rollback>();
   const models = useModels().data ?? [];
   if (!useIsAllowed("start_training")) {
     return <span className="muted small">Training and activating models needs the role train.</span>;
   }
 
   const liveModel = models.find((model) => model.state === "live");
-  const canRollBack = liveModel !== undefined && models.some((model) => model.state === "retired");
+  const target = models.find((model) => model.is_rollback_target);
   return (
     <>
-      {canRollBack && (
-        <Button icon={Undo2} onClick={() => setIsRollingBack(true)}>
+      {liveModel && target && (
+        <Button icon={Undo2} onClick={() => setRollback({ from: liveModel.version, to: target.version })}>
           Roll back
         </Button>
       )}
       <Button variant="primary" icon={Play} onClick={() => navigate(hrefTo(segments, { train: 1 }), { replace: true })}>
         Train a model
       </Button>
-      {isRollingBack && liveModel && (
-        <RollBackDialog liveVersion={liveModel.version} onClose={() => setIsRollingBack(false)} />
-      )}
+      {rollback && <RollBackDialog rollback={rollback} onClose={() => setRollback(undefined)} />}
       {params.has("train") && <TrainDialog />}
     </>
   );

@@ -53,13 +53,7 @@ export function ListCard({ list, otherList, settings, action, onChange, onWhyNot
       <div className="list-result" aria-busy={list.response.isFetching}>
         <ListResult list={list} otherList={otherList} onWhyNot={onWhyNot} />
       </div>
-      {openDialog === "save" && (
-        <SaveScenarioDialog
-          settings={settings}
-          onSaved={(scenarioName) => onChange({ ...settings, scenarioName })}
-          onClose={closeDialog}
-        />
-      )}
+      {openDialog === "save" && <SaveScenarioDialog settings={settings} onChange={onChange} onClose={closeDialog} />}
       {openDialog === "curl" && list.request && (
         <CurlDialog request={list.request} version={list.version} onClose={closeDialog} />
       )}

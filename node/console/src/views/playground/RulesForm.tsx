@@ -119,7 +119,12 @@ function SourceFields({ settings, onChange }: Omit<RulesFormProps, "list">) {
         choices={[{ value: "", label: "None" }, ...scenarioChoices]}
         value={settings.scenarioName ?? ""}
         onChange={(name) =>
-          onChange({ ...settings, scenarioName: name || undefined, rules: scenarios.get(name) ?? {} })
+          onChange({
+            ...settings,
+            scenarioName: name || undefined,
+            base: scenarios.get(name),
+            rules: scenarios.get(name) ?? {},
+          })
         }
       />
     </div>

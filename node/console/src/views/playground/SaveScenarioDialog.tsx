@@ -2,25 +2,38 @@
 
 import { useState } from "react";
 import { useScenarios } from "@/api/choices";
-import { client } from "@/api/client";
+import { saveScenario } from "@/api/scenarios";
 import { ActionDialog, CodeBlock, Notice, TextField } from "@/ui";
+import { reapplyChanges } from "@/views/scenarios/changes";
+import { ConflictNotice } from "@/views/scenarios/ConflictNotice";
 import { type ListSettings, withoutBlanks } from "./listRequest";
 
 interface SaveScenarioDialogProps {
   settings: ListSettings;
-  onSaved(name: string): void;
+  onChange(settings: ListSettings): void;
   onClose(): void;
 }
 
-export function SaveScenarioDialog({ settings, onSaved, onClose }: SaveScenarioDialogProps) {
+export function SaveScenarioDialog({ settings, onChange, onClose }: SaveScenarioDialogProps) {
   const [name, setName] = useState(settings.scenarioName ?? "");
-  const isReplacing = useScenarios().has(name);
+  const scenarios = useScenarios();
+  // A change that arrives after the rules were copied, or while the dialog is open, must cause a conflict.
+  const [scenariosAtOpening] = useState(scenarios);
+  const replaced = name === settings.scenarioName ? settings.base : scenariosAtOpening.get(name);
+  const current = scenarios.get(name);
+  const isReplacing = replaced !== undefined;
+  const isOutdated = replaced?.revision !== current?.revision;
   const rules = withoutBlanks(settings.rules);
 
   async function save(): Promise<string> {
-    await client.scenarios.put(name, rules);
-    onSaved(name);
+    const saved = await saveScenario(name, rules, replaced);
+    onChange({ ...settings, scenarioName: name, base: saved });
     return `Saved the scenario ${name}.`;
+  }
+
+  function keepChanges() {
+    const merged = current ? reapplyChanges(replaced ?? {}, rules, current) : settings.rules;
+    onChange({ ...settings, scenarioName: name, base: current, rules: merged });
   }
 
   return (
@@ -43,6 +56,7 @@ export function SaveScenarioDialog({ settings, onSaved, onClose }: SaveScenarioD
       {settings.version !== undefined && (
         <Notice tone="neutral">A scenario holds only rules, so the model version is not saved.</Notice>
       )}
+      {isOutdated && <ConflictNotice base={replaced ?? {}} saved={current} onKeepChanges={keepChanges} />}
       {isReplacing && (
         <Notice tone="warning" title="This scenario exists">
           Replacing it changes the lists of all requests that name it, at once.

@@ -33,6 +33,8 @@ export interface ListSettings {
   version?: number;
   /** The scenario from which the rules were copied, or under which they were last saved. */
   scenarioName?: string;
+  /** That scenario as it was then. Replacing it expects this revision. */
+  base?: Scenario;
   rules: Scenario;
 }
 

@@ -9,6 +9,7 @@ import { useAction } from "@/api/useAction";
 import { usePolled } from "@/api/usePolled";
 import { ActionDialog, Badge, Button, ErrorNotice, Notice, Permitted, showToast } from "@/ui";
 import { reapplyChanges } from "./changes";
+import { ConflictNotice } from "./ConflictNotice";
 import { Differences } from "./Differences";
 import { useDrafts } from "./drafts";
 import { FormContext, toFieldError } from "./formContext";
@@ -95,14 +96,7 @@ export function ScenarioEditor({ name, saved = DELETED_SCENARIO }: { name: strin
           </div>
           {save.error && !isOutdated && <ErrorNotice error={save.error} />}
           {isOutdated && (
-            <Notice
-              tone="warning"
-              title={`This scenario was ${isDeleted ? "deleted" : "changed"} while you were editing it`}
-              action={<Button onClick={keepChanges}>Keep my changes</Button>}
-            >
-              {!isDeleted && <Differences before={base} after={saved} />}
-              {!isDeleted && "If you have changed the same kind of rule, such as the pins, yours replace these."}
-            </Notice>
+            <ConflictNotice base={base} saved={isDeleted ? undefined : saved} onKeepChanges={keepChanges} />
           )}
         </div>
       )}

@@ -1,11 +1,10 @@
 // One node on the map.
 
 import { Server, ServerOff } from "lucide-react";
-import { formatDuration, pluralize } from "@/lib/format";
 import { isRunning } from "@/lib/health";
 import { hrefTo } from "@/lib/route";
 import { ConditionBadge } from "../ConditionBadge";
-import type { MapNode } from "./mapLayout";
+import { type MapNode, summarizeNode } from "./mapLayout";
 import { ReplicaChip } from "./ReplicaChip";
 
 const KEYSPACES = [
@@ -55,20 +54,4 @@ export function NodeTile({ node, isResponding, hoveredShardId, onHoverShard }: N
       <p className="node-tile-footer muted">{summarizeNode(node)}</p>
     </div>
   );
-}
-
-function summarizeNode({ member, condition, replicas }: MapNode): string {
-  const replicaCount = pluralize(replicas.length, "replica");
-  switch (condition) {
-    case "up":
-      return `${replicaCount}, leader of ${replicas.filter((replica) => replica.role === "leader").length}`;
-    case "draining":
-      return replicas.length === 0 ? "Drained: it can be stopped and removed" : `${replicaCount} left to move`;
-    case "removed":
-      return `${replicaCount} left to replace`;
-    case "down": {
-      const seconds = member.seconds_since_last_seen;
-      return `${seconds == null ? "Not answering" : `Last seen ${formatDuration(seconds)} ago`}, ${replicaCount} offline`;
-    }
-  }
 }

@@ -2,7 +2,7 @@
 
 import type { Member, Overview, Shard } from "@docent/client";
 import { expect, test } from "vitest";
-import { layOutMap } from "./mapLayout";
+import { layOutMap, summarizeNode } from "./mapLayout";
 
 interface Situation {
   unreachableNodes?: number[];
@@ -22,7 +22,10 @@ function layOutNodes({ unreachableNodes = [], nodesWithoutHeartbeat = [], areCoo
   }));
   const shard = { id: "users/0", nodes: [101, 102, 103], leader: 101, move };
   const problems = areCoordinatorsDown ? [{ kind: "coordinators_unreachable" }] : [];
-  const overview = { unreachable_nodes: unreachableNodes, cluster: { nodes, shards: [shard], problems } } as Overview;
+  const overview = {
+    unreachable_nodes: unreachableNodes,
+    cluster: { nodes, shards: [shard], problems, replication: 3 },
+  } as Overview;
   return layOutMap(overview).flatMap((zone) => zone.nodes);
 }
 
@@ -48,4 +51,20 @@ test("a move shows on its source and its target, and turns back when it is cance
   expect(running.map((node) => node.replicas[0]?.change)).toEqual([undefined, "leaving", undefined, "arriving"]);
   const cancelled = layOutNodes({ move: { ...move, is_cancelled: true } });
   expect(cancelled.map((node) => node.replicas[0]?.change)).toEqual([undefined, undefined, undefined, "leaving"]);
+});
+
+test("a node is drained only when no collection has a replica on it", () => {
+  const emptyHere = layOutNodes({})[3]!;
+  const summarize = (replica_count?: number) =>
+    summarizeNode({ ...emptyHere, condition: "draining", member: { ...emptyHere.member, replica_count } });
+  expect(summarize(24)).toBe("24 replicas left to move");
+  expect(summarize(undefined)).toBe("0 replicas of this collection left to move");
+  expect(summarize(0)).toMatch(/^Drained/);
+});
+
+test("a removed node says if no other can take its replicas", () => {
+  const summarize = (unreachableNodes: number[]) =>
+    summarizeNode({ ...layOutNodes({ unreachableNodes })[2]!, condition: "removed" });
+  expect(summarize([103])).not.toContain("add a node");
+  expect(summarize([103, 104])).toContain("add a node");
 });

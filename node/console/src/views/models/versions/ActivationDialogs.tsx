@@ -3,14 +3,17 @@
 import type { Model } from "@docent/client";
 import { useState } from "react";
 import { client } from "@/api/client";
+import { useModels } from "@/api/queries";
 import { ActionDialog, ApiText, Checkbox, Notice } from "@/ui";
 import { QualitySummary } from "../quality/QualitySummary";
 
 export function ActivateDialog({ model, onClose }: { model: Model; onClose(): void }) {
   const [isForced, setIsForced] = useState(false);
+  // A version that goes live while the dialog is open must cause a conflict.
+  const [replaced] = useState(useModels().data?.find(({ state }) => state === "live")?.version ?? 0);
 
   async function activate() {
-    const { version } = await client.models.activate(model.version, { force: isForced });
+    const { version } = await client.models.activate(model.version, { force: isForced, if_live: replaced });
     return `Version ${version} is now live.`;
   }
 
@@ -21,7 +24,9 @@ export function ActivateDialog({ model, onClose }: { model: Model; onClose(): vo
       onConfirm={activate}
       onClose={onClose}
     >
-      <p>All nodes switch to it at once. You can roll back afterwards.</p>
+      <p>
+        All nodes switch to it at once.{replaced > 0 && ` It replaces version ${replaced}, to which you can roll back.`}
+      </p>
       <QualitySummary model={model} isBrief />
       {model.held_back && (
         <Notice tone="warning" title="This version was held back">
@@ -38,23 +43,34 @@ export function ActivateDialog({ model, onClose }: { model: Model; onClose(): vo
   );
 }
 
-export function RollBackDialog({ liveVersion, onClose }: { liveVersion: number; onClose(): void }) {
+/** The live version and the one before it, as the viewer saw them. */
+export interface Rollback {
+  from: number;
+  to: number;
+}
+
+export function RollBackDialog({ rollback: { from, to }, onClose }: { rollback: Rollback; onClose(): void }) {
   async function rollBack() {
-    const { version } = await client.models.rollBack();
+    const { version } = await client.models.rollBack({ ifLive: from, to });
     return `Version ${version} is live again.`;
   }
 
   return (
     <ActionDialog
-      title={`Roll back from version ${liveVersion}?`}
+      title={`Roll back from version ${from} to version ${to}?`}
       confirmLabel="Roll back"
       onConfirm={rollBack}
       onClose={onClose}
     >
       <p>
-        All nodes switch at once to the version that was live before it. Rolling back a second time returns to version{" "}
-        {liveVersion}.
+        All nodes switch at once to version {to}. Rolling back a second time returns to version {from}.
       </p>
+      {to < from && (
+        <p>
+          Schedules, daily training and running jobs do not replace it. Automatic updates resume when you train a model
+          or activate a newer version.
+        </p>
+      )}
     </ActionDialog>
   );
 }

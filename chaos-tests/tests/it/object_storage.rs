@@ -34,7 +34,10 @@ struct TestBucket {
 
 impl TestBucket {
     fn create() -> TestBucket {
-        let server = real_server().unwrap_or_else(fake_s3::start);
+        TestBucket::create_on(real_server().unwrap_or_else(|| fake_s3::start(fake_s3::ChecksumRule::Required)))
+    }
+
+    fn create_on(server: String) -> TestBucket {
         let name = format!("test-{:032x}", docent_runtime::entropy::u128().unwrap());
         let bucket = TestBucket { name, proxy: FaultProxy::start(&server), server };
         bucket.curl("PUT", "");

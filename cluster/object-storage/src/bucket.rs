@@ -2,6 +2,7 @@
 //!
 //! Requests run on a small runtime of their own, so that transfers continue while the caller blocks or computes.
 
+use crate::client::BucketClient;
 use crate::connection::{self, ConnectionSettings};
 use crate::errors::translate_error;
 use crate::location::{FolderEntry, Location, MAX_FOLDER_ENTRIES, StoredFile, check_entry_count};
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use object_store::aws::AmazonS3;
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::path::Path as ObjectKey;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -69,7 +70,7 @@ struct BucketState {
     name: String,
     settings: ConnectionSettings,
     /// A failed attempt to connect is not remembered, so a long-running process recovers from it.
-    client: Mutex<Option<AmazonS3>>,
+    client: Mutex<Option<BucketClient>>,
 }
 
 impl Bucket {
@@ -141,8 +142,13 @@ impl ObjectLocation {
         ObjectKey::parse(&self.key).map_err(|error| io::Error::new(ErrorKind::InvalidInput, error))
     }
 
-    /// Returns the bucket's client, and connects it on first use.
+    /// Returns the client for all requests but those of [`BucketClient::upload`].
     pub(crate) fn client(&self) -> io::Result<AmazonS3> {
+        Ok(self.bucket_client()?.patient)
+    }
+
+    /// Returns the bucket's client, and connects it on first use.
+    pub(crate) fn bucket_client(&self) -> io::Result<BucketClient> {
         let BucketState { name, settings, client } = &*self.bucket.0;
         let mut client = client.lock();
         if let Some(client) = &*client {
@@ -223,13 +229,20 @@ impl ObjectLocation {
     }
 
     pub(crate) fn put(&self, content: Bytes) -> io::Result<()> {
-        let client = self.client()?;
-        run_request(client.put(&self.object_key()?, content.into())).map(drop)
+        self.put_with_mode(content.into(), PutMode::Overwrite)
     }
 
     pub(crate) fn put_if_absent(&self, content: &[u8]) -> io::Result<()> {
-        let client = self.client()?;
-        run_request(client.put_opts(&self.object_key()?, content.to_vec().into(), PutMode::Create.into())).map(drop)
+        self.put_with_mode(content.to_vec().into(), PutMode::Create)
+    }
+
+    fn put_with_mode(&self, content: PutPayload, mode: PutMode) -> io::Result<()> {
+        let key = self.object_key()?;
+        let put = |client: AmazonS3| {
+            let (key, content, mode) = (key.clone(), content.clone(), mode.clone());
+            async move { client.put_opts(&key, content, mode.into()).await }
+        };
+        run_request(self.bucket_client()?.upload(put)).map(drop)
     }
 
     pub(crate) fn delete(&self) -> io::Result<()> {

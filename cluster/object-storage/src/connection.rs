@@ -2,8 +2,9 @@
 //!
 //! The client itself retries for a minute, which suits a transfer that is under way, but not a mistyped endpoint.
 
+use crate::client::BucketClient;
 use crate::errors::{is_error_response, root_cause, translate_error};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path as ObjectKey;
 use object_store::{BackoffConfig, Certificate, ClientOptions, GetOptions, ObjectStore, RetryConfig};
 use reqwest::Url;
@@ -159,11 +160,16 @@ fn build(builder: AmazonS3Builder, retries: RetryConfig) -> io::Result<AmazonS3>
 }
 
 /// Returns a client for the bucket, after checking the settings with a request for `key`, which need not exist.
-pub(crate) async fn connect(bucket: &str, settings: &ConnectionSettings, key: &ObjectKey) -> io::Result<AmazonS3> {
+pub(crate) async fn connect(bucket: &str, settings: &ConnectionSettings, key: &ObjectKey) -> io::Result<BucketClient> {
     // The HTTP client takes its cryptography from the process's default. An error means that this is set already.
     drop(Arc::unwrap_or_clone(docent_security::tls_provider()).install_default());
-    let builder = settings.builder(bucket)?;
+    let plain_builder = settings.builder(bucket)?;
     settings.check_credentials()?;
+    let mut builder = plain_builder.clone();
+    if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
+        // The signature needs this hash anyway.
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
 
     let impatient_client = build(builder.clone(), CHECK_RETRIES)?;
     if !settings.is_true("AWS_SKIP_SIGNATURE") {
@@ -171,7 +177,12 @@ pub(crate) async fn connect(bucket: &str, settings: &ConnectionSettings, key: &O
     }
     let server = settings.endpoint()?.map_or_else(|| "Amazon S3".to_owned(), String::from);
     check_bucket(&impatient_client, &server, key).await?;
-    build(builder, TRANSFER_RETRIES)
+    Ok(BucketClient {
+        patient: build(builder, TRANSFER_RETRIES)?,
+        impatient: impatient_client,
+        without_checksums: build(plain_builder, TRANSFER_RETRIES)?,
+        refuses_checksums: Arc::default(),
+    })
 }
 
 async fn fetch_credentials(client: &AmazonS3) -> io::Result<()> {

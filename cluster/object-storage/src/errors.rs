@@ -83,6 +83,23 @@ pub(crate) fn is_error_response(error: &object_store::Error) -> bool {
     ErrorResponse::find_in(&error.to_string()).is_some()
 }
 
+/// Returns true if the server or the network has failed in a way that may pass.
+pub(crate) fn is_transient(error: &object_store::Error) -> bool {
+    match ErrorResponse::find_in(&error.to_string()) {
+        Some(response) => response.to_io_error().kind() == ErrorKind::NotConnected,
+        None => causes(error).any(|cause| cause.is::<HttpError>()),
+    }
+}
+
+/// Returns true if the server may have refused a request because it does not take checksums, and false if it has found
+/// one to be wrong. S3 has no error code for the former, so servers word it in their own ways.
+pub(crate) fn is_checksum_refusal(error: &object_store::Error) -> bool {
+    let text = error.to_string();
+    let Some(response) = ErrorResponse::find_in(&text) else { return false };
+    let is_mismatch = response.code == "BadDigest" || response.code.ends_with("Mismatch");
+    response.status == 501 || (response.status == 400 && !is_mismatch && text.to_lowercase().contains("checksum"))
+}
+
 /// Describes the innermost cause of an error, without quoting a response.
 pub(crate) fn root_cause(error: &object_store::Error) -> String {
     match ErrorResponse::find_in(&error.to_string()) {
@@ -116,6 +133,21 @@ pub(crate) fn translate_error(error: object_store::Error) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wrong_checksum_is_not_taken_for_a_server_without_checksums() {
+        for (status, code, message, expected) in [
+            (400, "InvalidArgument", "Unsupported header 'x-amz-checksum-sha256'", true),
+            (501, "NotImplemented", "A header is not implemented", true),
+            (400, "BadDigest", "The sha256 you specified did not match the calculated checksum", false),
+            (400, "XAmzContentChecksumMismatch", "The checksum does not match", false),
+            (400, "EntityTooLarge", "The upload is too large", false),
+        ] {
+            let response = format!("{STATUS_PREFIX}{status}: <Code>{code}</Code><Message>{message}</Message>");
+            let error = object_store::Error::Generic { store: "S3", source: response.into() };
+            assert_eq!((is_checksum_refusal(&error), is_transient(&error)), (expected, false), "{code}");
+        }
+    }
 
     #[test]
     fn the_signed_request_in_a_response_is_not_quoted() {

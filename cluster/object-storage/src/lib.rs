@@ -18,12 +18,14 @@
 //! | `reader` | reading a file in order or at any offset |
 //! | `writer` | writing a file that appears only when it is complete |
 //! | `bucket` | the requests for the objects of one bucket |
+//! | `client` | checksums on uploads, and servers that refuse them |
 //! | `connection` | settings from the AWS environment variables, and their check on first use |
 //! | `errors` | translating the errors of S3 |
 //! | [`collection_folders`] | where the backups and erasure lists of each collection lie |
 //! | [`erasure_list`] | writing an erasure list beside the backups |
 
 mod bucket;
+mod client;
 pub mod collection_folders;
 mod connection;
 pub mod erasure_list;

@@ -7,6 +7,8 @@ use crate::bucket::{BackgroundRequest, ObjectLocation, block_on, run_request};
 use crate::errors::translate_error;
 use crate::location::Location;
 use docent_runtime::disk::durable;
+use object_store::PutPayload;
+use object_store::aws::AmazonS3;
 use object_store::multipart::{MultipartStore, PartId};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -180,7 +182,9 @@ impl ObjectWriter {
         if let Some(id) = &self.upload_id {
             return Ok(id.clone());
         }
-        let id = run_request(self.object.client()?.create_multipart(&self.object.object_key()?))?;
+        let key = &self.object.object_key()?;
+        let create = |client: AmazonS3| async move { client.create_multipart(key).await };
+        let id = run_request(self.object.bucket_client()?.upload(create))?;
         self.upload_id = Some(id.clone());
         if self.purpose == FilePurpose::Backup {
             self.upload_record().put(id.clone().into())?;
@@ -195,10 +199,14 @@ impl ObjectWriter {
         }
         let id = self.start_upload()?;
         self.wait_for_parts(MAX_PARTS_IN_FLIGHT - 1)?;
-        let client = self.object.client()?;
+        let bucket_client = self.object.bucket_client()?;
         let key = self.object.object_key()?;
-        let part = std::mem::take(&mut self.buffer);
-        let request = BackgroundRequest::start(async move { client.put_part(&key, &id, index, part.into()).await })?;
+        let part = PutPayload::from(std::mem::take(&mut self.buffer));
+        let put_part = move |client: AmazonS3| {
+            let (key, id, part) = (key.clone(), id.clone(), part.clone());
+            async move { client.put_part(&key, &id, index, part).await }
+        };
+        let request = BackgroundRequest::start(async move { bucket_client.upload(put_part).await })?;
         self.parts_in_flight.push_back(request);
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! An S3 server with one bucket in memory, for machines without a real one. It does not check signatures.
 //!
-//! Its listings have tiny pages and are in reverse order, so that a client that relies on either fails.
+//! Its listings have tiny pages and are in reverse order, so that a client that relies on either fails. Like a
+//! bucket with Object Lock, it requires checksums.
 
 use super::ACCESS_KEY;
 use super::http::{self, HttpRequest, HttpResponse};
@@ -14,9 +15,21 @@ const MAX_PAGE_ENTRIES: usize = 3;
 /// S3 refuses an upload in which a part other than the last is smaller.
 const MIN_PART_BYTES: usize = 5 << 20;
 
+const CHECKSUM_HEADER: &str = "x-amz-checksum-sha256";
+
+/// How the server treats the checksums of uploads.
+#[derive(Clone, Copy, Default)]
+pub(super) enum ChecksumRule {
+    /// Objects and parts need one, and the end of a multipart upload must repeat those of its parts.
+    #[default]
+    Required,
+    /// A request with a header that starts like this fails with this status.
+    Refused { header: &'static str, status: u16 },
+}
+
 /// Starts a server and returns its URL.
-pub(super) fn start() -> String {
-    let state = Arc::new(Mutex::new(FakeS3::default()));
+pub(super) fn start(checksum_rule: ChecksumRule) -> String {
+    let state = Arc::new(Mutex::new(FakeS3 { checksum_rule, ..FakeS3::default() }));
     http::serve(move |mut connection| {
         loop {
             let request = HttpRequest::read(&mut connection)?;
@@ -35,10 +48,12 @@ struct FakeObject {
 struct FakeUpload {
     key: String,
     parts: BTreeMap<u32, Vec<u8>>,
+    checksums: Vec<String>,
 }
 
 #[derive(Default)]
 struct FakeS3 {
+    checksum_rule: ChecksumRule,
     bucket: Option<String>,
     objects: BTreeMap<String, FakeObject>,
     uploads: BTreeMap<String, FakeUpload>,
@@ -65,8 +80,11 @@ impl FakeS3 {
         if self.bucket.as_deref() != Some(bucket) {
             return HttpResponse::s3_error(404, "NoSuchBucket");
         }
+        if let Some(refusal) = self.check_checksum(method, &query, request) {
+            return refusal;
+        }
         if let Some(id) = query.get("uploadId") {
-            return self.continue_upload(method, id, &query, &request.body);
+            return self.continue_upload(method, id, &query, request);
         }
         match method {
             "GET" if query.contains_key("uploads") => self.list_uploads(&query["prefix"]),
@@ -83,6 +101,25 @@ impl FakeS3 {
             }
             _ => HttpResponse::s3_error(501, "NotImplemented"),
         }
+    }
+
+    fn check_checksum(
+        &self,
+        method: &str,
+        query: &BTreeMap<String, String>,
+        request: &HttpRequest,
+    ) -> Option<HttpResponse> {
+        if let ChecksumRule::Refused { header, status } = self.checksum_rule {
+            let has_header = request.head.lines().any(|line| line.starts_with(header));
+            let error = format!("<Error><Code>Unsupported</Code><Message>Unknown header {header}</Message></Error>");
+            return has_header.then(|| HttpResponse::new(status, error));
+        }
+        let required_header = match method {
+            "PUT" => CHECKSUM_HEADER,
+            "POST" if query.contains_key("uploads") => "x-amz-checksum-algorithm",
+            _ => return None,
+        };
+        request.header(required_header).is_none().then(|| HttpResponse::s3_error(400, "InvalidRequest"))
     }
 
     fn success_with_e_tag(&self) -> HttpResponse {
@@ -141,7 +178,8 @@ impl FakeS3 {
 
     fn start_upload(&mut self, key: &str) -> HttpResponse {
         let id = self.request_count.to_string();
-        self.uploads.insert(id.clone(), FakeUpload { key: key.to_owned(), parts: BTreeMap::new() });
+        self.uploads
+            .insert(id.clone(), FakeUpload { key: key.to_owned(), parts: BTreeMap::new(), checksums: Vec::new() });
         HttpResponse::new(200, format!("<Result><UploadId>{id}</UploadId></Result>"))
     }
 
@@ -150,14 +188,22 @@ impl FakeS3 {
         method: &str,
         id: &str,
         query: &BTreeMap<String, String>,
-        body: &[u8],
+        request: &HttpRequest,
     ) -> HttpResponse {
         let Some(mut upload) = self.uploads.remove(id) else { return HttpResponse::s3_error(404, "NoSuchUpload") };
         match method {
             "PUT" => {
-                upload.parts.insert(query["partNumber"].parse().unwrap(), body.to_vec());
+                upload.parts.insert(query["partNumber"].parse().unwrap(), request.body.clone());
+                let mut response = self.success_with_e_tag();
+                if let Some(checksum) = request.header(CHECKSUM_HEADER) {
+                    upload.checksums.push(checksum.to_owned());
+                    response.headers += &format!("{CHECKSUM_HEADER}: {checksum}\r\n");
+                }
                 self.uploads.insert(id.to_owned(), upload);
-                self.success_with_e_tag()
+                response
+            }
+            "POST" if upload.checksums.iter().any(|sum| !String::from_utf8_lossy(&request.body).contains(sum)) => {
+                HttpResponse::s3_error(400, "InvalidRequest")
             }
             "POST" if upload.parts.values().rev().skip(1).any(|part| part.len() < MIN_PART_BYTES) => {
                 HttpResponse::s3_error(400, "EntityTooSmall")

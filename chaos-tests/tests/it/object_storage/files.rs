@@ -1,5 +1,6 @@
 //! Tests the storage layer by itself: transfers, listings, errors and erasure lists.
 
+use super::fake_s3::{self, ChecksumRule};
 use super::proxy::ProxyAction;
 use super::{SECRET_KEY, TestBucket, list_recursively, random_bytes, real_server, write_file};
 use docent_object_storage::erasure_list::{ErasureListPublisher, find_lists};
@@ -42,6 +43,20 @@ fn a_large_file_is_written_and_read_although_every_request_fails_once() {
         assert!(length > 0 && buffer[..length] == content[offset..offset + length], "at {offset}");
     }
     assert_eq!(reader.read_at(&mut [0], LARGE_FILE_BYTES as u64).unwrap(), 0);
+}
+
+#[test]
+fn a_server_that_refuses_checksums_gets_uploads_without_them() {
+    let content = random_bytes(1, LARGE_FILE_BYTES);
+    // The second server accepts the start of a multipart upload, and refuses only its parts.
+    for (header, status) in [("x-amz-checksum-", 501), ("x-amz-checksum-sha256", 400)] {
+        let bucket = TestBucket::create_on(fake_s3::start(ChecksumRule::Refused { header, status }));
+        for content in [&content[..10], &content[..]] {
+            let location = bucket.root().join("file");
+            write_file(&location, content);
+            assert!(location.read_up_to(u64::MAX).unwrap() == content, "{header}");
+        }
+    }
 }
 
 #[test]

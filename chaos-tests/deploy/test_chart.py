@@ -1,11 +1,12 @@
 """The chart's manifests, as Helm and a real API server judge them. No pod runs here."""
 
+import json
 import re
 import tomllib
 import unittest
 
 from control_plane import shared_control_plane
-from support import CHART, REPOSITORY, CommandFailed, run
+from support import CHART, REPOSITORY, CommandFailed, run, wait_until
 
 NAMESPACE = "manifests"
 # Together these take every branch of the templates.
@@ -105,6 +106,43 @@ class ChartTest(unittest.TestCase):
             with self.subTest(values), self.assertRaises(CommandFailed) as failure:
                 render(values)
             self.assertIn(error, str(failure.exception).partition("Error:")[2])
+
+    def create(self, path, item):
+        control_plane = shared_control_plane()
+        control_plane.call("POST", path, item)
+        item_path = f"{path}/{item['metadata']['name']}"
+        self.addCleanup(control_plane.call, "DELETE", item_path, {"gracePeriodSeconds": 0})
+        return item_path
+
+    def schedule_pods(self, kind, pool):
+        """Returns the machines of a pool that the scheduler chooses for three pods of a kind, without their volumes."""
+        options = [f"--show-only=templates/{kind}s.yaml", f"--set={kind}.nodeSelector.pool={pool}"]
+        manifest = run("helm", "template", pool, CHART, *options)
+        stateful_set = json.loads(run("kubectl", "create", "--dry-run=client", "-ojson", "-f-", input=manifest))
+        pod = stateful_set["spec"]["template"]
+        del pod["spec"]["volumes"]
+        pod["spec"]["serviceAccountName"] = "pods"
+        for container in pod["spec"]["containers"] + pod["spec"].get("initContainers", []):
+            del container["volumeMounts"]
+
+        def schedule(number):
+            pod["metadata"]["name"] = f"{pool}-{kind}-{number}"
+            path = self.create(f"/api/v1/namespaces/{NAMESPACE}/pods", pod)
+            wait_until(f"{path} is scheduled", lambda: "nodeName" in shared_control_plane().call("GET", path)["spec"])
+            return shared_control_plane().call("GET", path)["spec"]["nodeName"]
+
+        return {schedule(number) for number in range(3)}
+
+    def test_pods_are_spread_over_machines_without_zones_and_fit_on_a_single_one(self):
+        self.create(f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts", {"metadata": {"name": "pods"}})
+        for pool, core_counts in {"unequal": [64, 8, 8], "single": [32]}.items():
+            for number, cores in enumerate(core_counts):
+                name = f"{pool}-{number}"
+                metadata = {"name": name, "labels": {"kubernetes.io/hostname": name, "pool": pool}}
+                capacity = {"cpu": str(cores), "memory": f"{4 * cores}Gi", "pods": "100"}
+                self.create("/api/v1/nodes", {"metadata": metadata, "status": {"capacity": capacity}})
+            for kind in ["coordinator", "node"]:
+                self.assertEqual(len(self.schedule_pods(kind, pool)), len(core_counts), f"{kind}s in pool {pool}")
 
     def test_the_rule_object_holds_every_alert_with_its_link(self):
         source = (REPOSITORY / "cluster/deploy/monitoring/alerts.yml").read_text()

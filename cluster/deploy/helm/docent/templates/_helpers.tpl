@@ -142,6 +142,23 @@ annotations:
   {{- merge (dict "kubectl.kubernetes.io/default-container" .component) $values.podAnnotations | toYaml | nindent 2 }}
 {{- end }}
 
+{{/*
+The user's affinity, and a preference for machines without a pod of the same kind. The preferred spread constraints are
+not enough, because the scheduler ignores all of them on a machine that lacks the label of one, such as a zone.
+*/}}
+{{- define "docent.affinity" -}}
+{{- $affinity := (get .root.Values .component).affinity | default dict | deepCopy -}}
+{{- if eq .root.Values.spread.machines "preferred" -}}
+  {{- $selector := dict "matchLabels" (include "docent.selectorLabels" . | fromYaml) -}}
+  {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector -}}
+  {{- $field := "preferredDuringSchedulingIgnoredDuringExecution" -}}
+  {{- $antiAffinity := $affinity.podAntiAffinity | default dict -}}
+  {{- $preferences := append (get $antiAffinity $field | default list) (dict "weight" 100 "podAffinityTerm" $term) -}}
+  {{- $_ := set $affinity "podAntiAffinity" (set $antiAffinity $field $preferences) -}}
+{{- end -}}
+{{- toYaml $affinity -}}
+{{- end }}
+
 {{/* The fields of a pod's spec, apart from its containers and volumes. */}}
 {{- define "docent.podSpec" -}}
 {{- $values := get .root.Values .component -}}
@@ -153,11 +170,12 @@ securityContext: {{- toYaml .root.Values.podSecurityContext | nindent 2 }}
 {{- with .root.Values.image.pullSecrets }}
 imagePullSecrets: {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- range $field := list "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
+{{- range $field := list "nodeSelector" "tolerations" "priorityClassName" }}
 {{- with get $values $field }}
 {{ $field }}: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
+affinity: {{- include "docent.affinity" . | nindent 2 }}
 {{- $topologyKeys := dict "zones" "topology.kubernetes.io/zone" "machines" "kubernetes.io/hostname" }}
 topologySpreadConstraints:
   {{- range $level, $strictness := .root.Values.spread }}

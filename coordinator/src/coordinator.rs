@@ -266,6 +266,7 @@ impl Coordinator {
     ) -> Result<()> {
         let cluster_clock = Arc::new(ClusterClock::open(&self.settings, platform.clone(), self.watch_metadata()));
         self.supervisor.spawn_cancellable("cluster clock", OnExit::Fatal, cluster_clock.clone().maintain());
+        let machine = self.settings.machine.clone().or(platform.machine);
         let Platform { clock, build, .. } = platform;
         let proposer = CommandProposer::new(self.group.clone(), self.state_machine.watch(), clock.clone());
         let leader_view = Arc::new(LeaderView::new(self.state_machine.clone(), clock.monotonic()));
@@ -319,12 +320,14 @@ impl Coordinator {
             rotation,
             issuer,
             build: build.clone(),
+            machine: machine.clone(),
         };
         let supervisor = &self.supervisor;
         supervisor.spawn("coordinator plan", OnExit::Fatal, reconciler.run(supervisor.clone()));
         let heartbeats = send_heartbeats(
             local_id,
             build,
+            machine,
             proposer,
             self.coordinator_peers.client.clone(),
             self.watch_metadata(),

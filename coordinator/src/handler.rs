@@ -754,6 +754,10 @@ fn heartbeat_changes(state: &CoordinatorState, heartbeat: &Heartbeat) -> Result<
         build.validate()?;
         commands.extend(crate::upgrades::build_change(metadata, node, build));
     }
+    if let Some(machine) = &heartbeat.machine {
+        docent_types::machine::check_machine_name(machine)?;
+        commands.extend(crate::machines::machine_change(metadata, node, Some(machine)));
+    }
 
     for (parent, report) in &heartbeat.splits {
         commands.extend(crate::splits::command_for_report(metadata, *parent, *report));

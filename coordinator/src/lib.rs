@@ -32,6 +32,7 @@
 //! | `certificates` | issuing certificates to nodes, and renewing the coordinator's own |
 //! | `secret_rotation` | deciding the next step of a rotation of the cluster secret (pure) |
 //! | `upgrades` | recording the members' binaries, and enforcing the cluster's format |
+//! | `machines` | recording the machines on which the members run (pure) |
 //! | [`settings`] | a coordinator's settings |
 //! | `settings_check` | checking the settings and the files that they name, without starting |
 //! | `data_dir`, `state_file` | the data directory and its checksummed files |
@@ -51,6 +52,7 @@ mod data_dir;
 pub mod handler;
 mod leader_view;
 pub mod liveness;
+mod machines;
 pub mod metadata;
 pub mod metadata_watch;
 mod model_updates;

@@ -17,7 +17,7 @@ use docent_runtime::{Clock, Deadline, Supervisor};
 use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::quality::QualityVerdict;
-use docent_types::upgrade::BuildInfo;
+use docent_types::upgrade::{BuildInfo, Feature};
 use docent_types::{CollectionId, ErrorKind, NodeId, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +43,8 @@ pub(crate) struct ClusterReconciler {
     pub(crate) rotation: SecretRotation,
     /// The binary that this coordinator runs.
     pub(crate) build: BuildInfo,
+    /// The machine on which this coordinator runs.
+    pub(crate) machine: Option<String>,
 }
 
 impl ClusterReconciler {
@@ -97,6 +99,8 @@ impl ClusterReconciler {
             liveness.observe_metadata(state.metadata(), now);
             // A new cluster gets its format before it is bootstrapped, and so before any node can join.
             let mut due = crate::upgrades::leader_commands(state.metadata(), self.policy.local_id, &self.build);
+            let machine = self.machine.as_deref();
+            due.extend(crate::machines::machine_change(state.metadata(), self.policy.local_id, machine));
             let time = PlanTime { monotonic: now, wall_ms: self.clock.now_ms() };
             due.extend(planner::next_commands(&self.policy, state, liveness, time));
             due.extend(self.rotation.next_command(state.metadata(), liveness));
@@ -166,6 +170,7 @@ fn term_as_leader(status: &GroupStatus) -> Option<u64> {
 pub(crate) async fn send_heartbeats(
     local_id: NodeId,
     build: BuildInfo,
+    machine: Option<String>,
     proposer: CommandProposer,
     peers: GrpcPeerClient,
     metadata: watch::Receiver<Arc<ClusterMetadata>>,
@@ -184,8 +189,15 @@ pub(crate) async fn send_heartbeats(
         let Some(leader) = status.leader.filter(|leader| leader.node != local_id.0) else { continue };
         let certificate = peers.identity().tls().certificate_status();
         let now_ms = (metadata.borrow().format() >= CLUSTER_TIME_FORMAT).then(|| clock.now_ms());
-        let heartbeat =
-            Heartbeat { node: local_id, now_ms, build: Some(build.clone()), certificate, ..Heartbeat::default() };
+        let machine = machine.clone().filter(|_| metadata.borrow().supports(Feature::MachineNames));
+        let heartbeat = Heartbeat {
+            node: local_id,
+            now_ms,
+            build: Some(build.clone()),
+            machine,
+            certificate,
+            ..Heartbeat::default()
+        };
         let body = CoordinatorRequest::Heartbeat(heartbeat).encode();
         let deadline = Deadline::after(interval);
         let result = tokio::select! {

@@ -34,6 +34,9 @@ pub struct CoordinatorSettings {
     /// The name of a StatefulSet's pod, which can be given instead of `id`. The id is then the ordinal at its end plus
     /// one, so `docent-coordinator-0` is coordinator 1.
     pub pod_name: Option<String>,
+    /// The name of the machine, by which `docent check` counts. By default, members that share a running Linux kernel
+    /// count as one machine.
+    pub machine: Option<String>,
     /// The internal addresses of all coordinators, in the order of their ids; the same on each of them.
     pub coordinators: Vec<String>,
     /// The cluster's secret, mode 0600 or 0440; the same on each coordinator.
@@ -123,6 +126,7 @@ impl Default for CoordinatorSettings {
             listen: String::new(),
             id: 0,
             pod_name: None,
+            machine: None,
             coordinators: Vec::new(),
             secret_file: PathBuf::new(),
             certificate_lifetime_s: 90 * SECONDS_PER_DAY,
@@ -179,6 +183,9 @@ impl CoordinatorSettings {
             if path.as_os_str().is_empty() {
                 return reject_setting(key, "must be given");
             }
+        }
+        if let Some(machine) = &self.machine {
+            docent_types::machine::check_machine_name(machine)?;
         }
         self.validate_members()?;
         self.validate_bootstrap()?;

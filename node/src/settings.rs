@@ -5,6 +5,8 @@ use docent_runtime::net::parse_host;
 use docent_runtime::threads::NICENESS_IDLE;
 use docent_serving::algorithm::UserFeedback;
 use docent_types::admission::check_node_name;
+use docent_types::limits::MAX_NAME_BYTES;
+use docent_types::machine::check_machine_name;
 use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -12,6 +14,8 @@ use std::path::PathBuf;
 
 /// With a smaller budget, the share for requests would not fit the largest batch.
 pub(crate) const MIN_MEMORY_BUDGET_BYTES: u64 = 512 << 20;
+/// The value of `zone` that names no zone.
+const DEFAULT_ZONE: &str = "default";
 
 /// The settings of one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,8 +39,12 @@ pub struct NodeSettings {
     /// Address advertised to clients instead of `query_listen`, `host:port`. If `query_listen` is a wildcard address,
     /// the default is its port on the host that is advertised to other members.
     pub advertise_query: Option<String>,
-    /// The node's failure zone. The replicas of a shard are spread across zones.
+    /// The node's failure zone. The replicas of a shard are spread across zones. If this is `default` and `machine` is
+    /// set, the machine is the zone.
     pub zone: String,
+    /// The name of the machine, by which `docent check` counts. By default, members that share a running Linux kernel
+    /// count as one machine.
+    pub machine: Option<String>,
     /// Internal addresses of the coordinators, each `host:port`.
     pub coordinators: Vec<String>,
     /// A file with mode 0600 or 0440 that contains a join token from `docent token create`. It is read only when
@@ -191,7 +199,8 @@ impl Default for NodeSettings {
             query_listen: "127.0.0.1:7501".to_owned(),
             advertise_internal: None,
             advertise_query: None,
-            zone: "default".to_owned(),
+            zone: DEFAULT_ZONE.to_owned(),
+            machine: None,
             coordinators: vec!["127.0.0.1:7401".to_owned()],
             token_file: None,
             shutdown_timeout_ms: 10_000,
@@ -236,6 +245,20 @@ impl NodeSettings {
         }
     }
 
+    /// Returns the zone that the node reports. Without zones, the replicas of a shard are still spread over machines.
+    ///
+    /// A machine that is only detected does not count, because its name changes with each boot, which would move replicas.
+    pub fn failure_zone(&self) -> String {
+        let Some(machine) = self.machine.as_ref().filter(|_| self.zone == DEFAULT_ZONE) else {
+            return self.zone.clone();
+        };
+        if machine.len() <= MAX_NAME_BYTES {
+            return machine.clone();
+        }
+        let suffix = format!("-{}", &blake3::hash(machine.as_bytes()).to_hex()[..8]);
+        format!("{}{suffix}", &machine[..machine.floor_char_boundary(MAX_NAME_BYTES - suffix.len())])
+    }
+
     /// Validates the values.
     ///
     /// # Errors
@@ -243,6 +266,9 @@ impl NodeSettings {
     pub fn validate(&self) -> Result<()> {
         if let Some(name) = &self.name {
             check_node_name(name)?;
+        }
+        if let Some(machine) = &self.machine {
+            check_machine_name(machine)?;
         }
         self.validate_addresses()?;
         if self.zone.is_empty() || self.zone.len() > 64 {

@@ -834,6 +834,7 @@ impl NodeDependencies {
             catalog_bytes_max: self.catalog_bytes_max(),
             nonce: self.nonce,
             build: self.platform.build.clone(),
+            machine: self.settings.machine.clone().or_else(|| self.platform.machine.clone()),
             coordinators: self.coordinators.clone(),
             replicas: shared.replicas.clone(),
             recent_alerts: self.recent_alerts.clone(),

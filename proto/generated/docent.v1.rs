@@ -1608,6 +1608,9 @@ pub struct Member {
     /// The replicas that a node hosts in all collections. Absent for a coordinator, and for the key of a collection.
     #[prost(uint64, optional, tag = "9")]
     pub replica_count: ::core::option::Option<u64>,
+    /// The machine that the member last reported. Members with the same one fail together.
+    #[prost(string, optional, tag = "10")]
+    pub machine: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberBuild {
@@ -3622,6 +3625,15 @@ pub struct Placement {
     /// The names of the collections that are dropped and not deleted yet. Empty for a collection's key.
     #[prost(string, repeated, tag = "17")]
     pub dropped_collections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Release 0.3.0 does not set this field.
+    #[prost(message, optional, tag = "18")]
+    pub connectors: ::core::option::Option<ConnectorNames>,
+}
+/// The connectors and imports that have reported to a collection and are not retired. A backup does not hold them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConnectorNames {
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A collection whose erasures and opt-outs a restore must apply if its lineage has the backup's origin.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

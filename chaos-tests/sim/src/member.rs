@@ -189,6 +189,7 @@ impl MemberHandle {
             *SimRng::for_purpose(seed, &format!("disk of {}", self.member)).pick(DISK_SLOWDOWN_FACTORS);
         Platform {
             build: docent_types::upgrade::BuildInfo::with_commit("simulated"),
+            machine: Some(self.ip.to_string()),
             clock: Arc::new(SimClock { offset_ms: self.clock_offset_ms.clone(), last: Mutex::default() }),
             disk: Arc::new(self.disk.process_handle()),
             net: Arc::new(SimNet::new(self.ip, links.clone())),

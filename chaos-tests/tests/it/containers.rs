@@ -234,3 +234,18 @@ fn a_node_that_returns_under_another_address_while_the_coordinators_are_down_rep
     cluster.wait_ready(READY_TIMEOUT).unwrap();
     cluster.run_cli(&["verify"]).unwrap();
 }
+
+#[test]
+fn members_with_different_host_names_on_one_machine_count_as_one_unless_they_name_theirs() {
+    let mut cluster = create_pods(2, 3);
+    set_variable(&mut cluster.coordinators[2], "DOCENT_COORDINATOR__MACHINE", "rack-2");
+    let address = format!("127.0.0.1:{}", internal_port(&cluster.nodes[1]));
+    set_variable(&mut cluster.nodes[1], "DOCENT_NODE__ADVERTISE_INTERNAL", &address);
+    cluster.members().try_for_each(MemberProcess::start).unwrap();
+    cluster.wait_ready(READY_TIMEOUT).unwrap();
+
+    eventually("the check counts machines", || {
+        let output = cluster.run_cli_unchecked(&["check", "--output", "json"]).unwrap();
+        String::from_utf8_lossy(&output.stdout).contains("The nodes run on 1 machine and the coordinators on 2,")
+    });
+}

@@ -105,6 +105,9 @@ pub struct Member {
     pub query_addr: String,
     /// Failure zone. The replicas of a shard are spread across zones.
     pub zone: String,
+    /// The machine that the member last reported. Members with the same one fail together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
     /// Whether the coordinators have recently received a heartbeat from it.
     pub is_alive: bool,
     /// For a member that is down, the age of its last heartbeat. Absent if the leading coordinator has never had one.
@@ -154,6 +157,7 @@ impl From<&metadata::ClusterMember> for Member {
             internal_addr: member.internal_addr.clone(),
             query_addr: member.query_addr.clone(),
             zone: member.zone.clone(),
+            machine: member.machine.clone(),
             is_alive: member.is_alive,
             seconds_since_last_seen: None,
             state: (!member.query_addr.is_empty()).then_some(member.state),

@@ -25,6 +25,8 @@ pub struct Platform {
     pub sync_latency: Arc<dyn Fn() -> Duration + Send + Sync>,
     /// The running binary, which the member reports to the coordinators.
     pub build: BuildInfo,
+    /// A name that all processes on this machine share, also those in containers, if the system has one.
+    pub machine: Option<String>,
 }
 
 /// The storage engines for a member's state and metadata.
@@ -56,6 +58,14 @@ impl Platform {
             max_descriptors: descriptors::raise_limit(),
             sync_latency: Arc::new(|| Duration::ZERO),
             build: BuildInfo::with_commit("unknown"),
+            machine: running_kernel_name(),
         }
     }
+}
+
+/// Names the machine after the random id that Linux draws when it boots. Containers share that id, but not the host
+/// name or `/etc/machine-id`, and cloned disks share the last two.
+fn running_kernel_name() -> Option<String> {
+    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    Some(format!("boot-{}", boot_id.get(..8)?))
 }

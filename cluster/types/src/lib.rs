@@ -44,6 +44,7 @@
 //! | [`merge`] | the steps of merges and erasures that span shards |
 //! | [`history_items`] | the items of a user's history that a filter names |
 //! | [`import`] | the registry of imports, and the updates that they make |
+//! | [`machine`] | the name of the machine on which a member runs |
 //! | [`metadata`] | the state that the coordinators replicate: members, shard map, models and jobs |
 //! | [`api_key`] | API keys and their roles |
 //! | [`admission`] | join tokens, certificates and removed nodes |
@@ -101,6 +102,7 @@ pub mod item;
 pub mod limits;
 pub mod list_kind;
 pub mod listing;
+pub mod machine;
 pub mod merge;
 pub mod metadata;
 pub mod model_import;

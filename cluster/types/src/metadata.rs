@@ -17,7 +17,7 @@ pub use rollback_target::{reloading_error, reloading_version};
 use crate::admission::MemberAdmission;
 use crate::api_key::{ApiKey, ApiKeyId};
 use crate::backup::ClusterBackupState;
-use crate::codec::FieldSince34;
+use crate::codec::{FieldSince34, FieldSince36};
 use crate::collection::{CollectionMap, CollectionState};
 use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::placement::{NodeState, PendingDeletion, ReplicaMove};
@@ -103,6 +103,9 @@ pub struct ClusterMember {
     pub is_alive: bool,
     /// Determines whether the member may hold replicas; a coordinator is always active.
     pub state: NodeState,
+    /// The machine that the member last reported. Members with the same one fail together.
+    #[serde(default, with = "FieldSince36::<8>")]
+    pub machine: Option<String>,
 }
 
 /// A shard's entry in the shard map.

@@ -270,6 +270,8 @@ pub enum CoordinatorCommand {
     QueueModelUpdate { settings: TrainSettings, live_version: Option<u64>, last_job: Option<u64>, now_ms: i64 },
     /// Like `ActivateManually`, provided that version `if_live` is live, where 0 stands for none.
     ActivateIfLive { version: u64, if_live: u64 },
+    /// Records the machine on which a member runs.
+    RecordMachine { member: NodeId, machine: String },
 }
 
 impl CoordinatorCommand {

@@ -38,6 +38,7 @@ impl CoordinatorState {
                 zone: String::new(),
                 is_alive: old.is_none_or(|old| old.is_alive),
                 state: NodeState::Active,
+                machine: old.and_then(|old| old.machine.clone()),
             };
             (*id, member)
         });
@@ -47,6 +48,18 @@ impl CoordinatorState {
         }
         self.metadata_mut().coordinators = coordinators;
         Ok(CommandEffect::Changed(CommandOutput::Done))
+    }
+
+    pub(super) fn record_machine(&mut self, id: NodeId, machine: String) -> CommandEffect {
+        if self.metadata.member(id).is_none_or(|member| member.machine.as_ref() == Some(&machine)) {
+            return CommandEffect::Unchanged(CommandOutput::Done);
+        }
+        let metadata = self.metadata_mut();
+        let members = if id.is_coordinator() { &mut metadata.coordinators } else { &mut metadata.nodes };
+        if let Some(member) = members.get_mut(&id) {
+            member.machine = Some(machine);
+        }
+        CommandEffect::Changed(CommandOutput::Done)
     }
 
     pub(super) fn join(&mut self, join: JoinCommand) -> ApplyResult {
@@ -126,7 +139,9 @@ impl CoordinatorState {
         if node_state.is_none_or(|state| state == NodeState::Removed) {
             return Err(node_removed_error(id));
         }
-        let member = ClusterMember { state: node_state.unwrap_or_default(), ..member_from_join(id, join) };
+        // The node's first heartbeat tells whether it has moved.
+        let machine = self.metadata.nodes.get(&id).and_then(|node| node.machine.clone());
+        let member = ClusterMember { state: node_state.unwrap_or_default(), machine, ..member_from_join(id, join) };
         let is_driven_by_node =
             |job: &docent_types::metadata::TrainingJob| job.state == JobState::Running && job.driver == Some(id);
         let has_staged = self.metadata.collections.iter().any(|collection| is_staged_on(collection, id));
@@ -222,5 +237,6 @@ fn member_from_join(id: NodeId, join: JoinCommand) -> ClusterMember {
         zone: join.zone,
         is_alive: true,
         state: NodeState::Active,
+        machine: None,
     }
 }

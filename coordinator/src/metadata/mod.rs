@@ -135,6 +135,7 @@ impl CoordinatorState {
             CoordinatorCommand::RegisterCoordinators(members) => self.register_coordinators(&members),
             CoordinatorCommand::Join(join) => self.join(join),
             CoordinatorCommand::RecordBuild { member, build } => Ok(self.record_build(member, build)),
+            CoordinatorCommand::RecordMachine { member, machine } => Ok(self.record_machine(member, machine)),
             CoordinatorCommand::InitializeFormat(format) => Ok(self.initialize_format(format)),
             CoordinatorCommand::FinalizeUpgrade => self.finalize_upgrade(),
             CoordinatorCommand::RevokeJoinToken(id) => self.revoke_join_token(id),

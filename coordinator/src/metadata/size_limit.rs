@@ -53,6 +53,7 @@ impl CoordinatorCommand {
             | Self::RegisterCoordinators(_)
             | Self::Join(_)
             | Self::RecordBuild { .. }
+            | Self::RecordMachine { .. }
             | Self::InitializeFormat(_)
             | Self::FinalizeUpgrade
             | Self::RevokeJoinToken(_)

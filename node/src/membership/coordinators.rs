@@ -19,7 +19,7 @@ use docent_types::health::{EXTENDED_HEALTH_FORMAT, HealthProblem, HealthProblemK
 use docent_types::metadata::{ClusterMetadata, is_outdated_metadata_error, outdated_metadata_error};
 use docent_types::placement::PlacementChange;
 use docent_types::retention::AUTOMATIC_EXPIRY_FORMAT;
-use docent_types::upgrade::BuildInfo;
+use docent_types::upgrade::{BuildInfo, Feature};
 use docent_types::{CollectionId, Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -498,6 +498,8 @@ pub(crate) struct HeartbeatSender {
     /// The nonce with which this node joined.
     pub(crate) nonce: u128,
     pub(crate) build: BuildInfo,
+    /// The machine on which this node runs.
+    pub(crate) machine: Option<String>,
     pub(crate) coordinators: RemoteCoordinators,
     pub(crate) replicas: Arc<LocalReplicas>,
     /// The memory for this node's item replicas.
@@ -560,6 +562,7 @@ impl HeartbeatSender {
             node: self.node,
             now_ms: may_send_time.then(|| self.gateway.clock().now_ms()),
             build: Some(self.build.clone()),
+            machine: self.machine.clone().filter(|_| self.gateway.newest_metadata().supports(Feature::MachineNames)),
             certificate: self.coordinators.peers.identity().tls().certificate_status(),
             staged_versions,
             replicas: self.replicas.replica_reports(),

@@ -78,7 +78,7 @@ fn join_request(
         name: settings.name.clone(),
         internal_addr: settings.internal_addr(),
         query_addr: settings.query_addr(),
-        zone: settings.zone.clone(),
+        zone: settings.failure_zone(),
         data_key_fingerprint,
         certificate_request,
     })

@@ -120,7 +120,7 @@ fn is_waiting_for_predecessor(error: &Error) -> bool {
 fn matches_settings(member: &ClusterMember, settings: &NodeSettings) -> bool {
     member.internal_addr == settings.internal_addr()
         && member.query_addr == settings.query_addr()
-        && member.zone == settings.zone
+        && member.zone == settings.failure_zone()
         && member.name == settings.name
 }
 

@@ -51,3 +51,14 @@ fn the_default_niceness_allows_the_default_share_beside_a_busy_thread() {
         "the default CPU share must exceed 20 %, or a busy machine could slow a job fivefold"
     );
 }
+
+#[test]
+fn a_node_without_a_zone_takes_its_machine_for_one() {
+    let on = |machine: &str| NodeSettings { machine: Some(machine.to_owned()), ..NodeSettings::default() };
+    assert_eq!(NodeSettings::default().failure_zone(), "default");
+    assert_eq!(on("rack-1").failure_zone(), "rack-1");
+    assert_eq!(NodeSettings { zone: "west".to_owned(), ..on("rack-1") }.failure_zone(), "west");
+    let [first, second] = ["1", "2"].map(|end| on(&("m".repeat(100) + end)).failure_zone());
+    assert!(first != second && first.len() == 64, "{first}, {second}");
+    assert_eq!(on("").validate().unwrap_err().field.as_deref(), Some("machine"));
+}

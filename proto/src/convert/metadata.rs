@@ -22,6 +22,7 @@ impl From<&ClusterMember> for v1::Member {
             internal_addr: member.internal_addr.clone(),
             query_addr: member.query_addr.clone(),
             zone: member.zone.clone(),
+            machine: member.machine.clone(),
             is_alive: member.is_alive,
             seconds_since_last_seen: None,
             build: None,

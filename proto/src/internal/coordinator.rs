@@ -6,7 +6,7 @@ use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::arrivals::ConnectorUpdate;
 use docent_types::backup::BackupReport;
 use docent_types::backup::serving::ServingRecord;
-use docent_types::codec::{FieldSince34, FieldSince35};
+use docent_types::codec::{FieldSince34, FieldSince35, FieldSince36};
 use docent_types::collection::{CollectionChange, StoredBytes};
 use docent_types::experiment::ExperimentChange;
 use docent_types::health::{HealthProblem, HealthReport};
@@ -267,6 +267,9 @@ pub struct Heartbeat {
     /// About how many of the events in `shard_sizes` are no longer stored. A new leader leaves its shard out at first.
     #[serde(with = "FieldSince35::<19>")]
     pub removed_events: Vec<(ShardId, u64)>,
+    /// The machine on which the member runs, if it knows that.
+    #[serde(with = "FieldSince36::<20>")]
+    pub machine: Option<String>,
 }
 
 /// What the coordinators need from a node to plan the serving groups.

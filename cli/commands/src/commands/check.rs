@@ -187,23 +187,49 @@ fn table_row(result: &CheckResult) -> Vec<String> {
     vec![result.name.clone(), format!("{:?}", result.outcome).to_lowercase(), lines.join("\n")]
 }
 
-/// Returns the number of different hosts on which the members run.
-fn count_hosts(members: &[v1::Member]) -> usize {
+/// Returns the machine that a member reports, or else the host of its address.
+fn machine_of(member: &v1::Member) -> &str {
+    let host = member.internal_addr.rsplit_once(':').map_or("", |(host, _)| host);
+    member.machine.as_deref().unwrap_or(host)
+}
+
+/// Returns the number of different machines on which the members run.
+fn count_machines(members: &[v1::Member]) -> usize {
     let current = members.iter().filter(|member| member.state != "removed");
-    let hosts = current.filter_map(|member| Some(member.internal_addr.rsplit_once(':')?.0));
-    BTreeSet::from_iter(hosts).len()
+    BTreeSet::from_iter(current.map(machine_of)).len()
+}
+
+/// Returns a machine without which the other members of a Raft group are no majority.
+fn find_indispensable_machine<'a>(group: &[&'a v1::Member]) -> Option<&'a str> {
+    let mut machines = group.iter().map(|member| machine_of(member));
+    machines.find(|machine| 2 * group.iter().filter(|member| machine_of(member) == *machine).count() >= group.len())
+}
+
+/// Names a group that the loss of one machine would stop, although there are enough machines.
+fn concentration_gap(status: &v1::Cluster) -> Option<String> {
+    if let Some(machine) = find_indispensable_machine(&Vec::from_iter(&status.coordinators)) {
+        return Some(format!("Without machine {machine}, the coordinators have no majority."));
+    }
+    status.shards.iter().find_map(|shard| {
+        let has_replica = |node: &&v1::Member| shard.replicas.iter().any(|replica| replica.node == node.id);
+        let machine = find_indispensable_machine(&Vec::from_iter(status.nodes.iter().filter(has_replica)))?;
+        Some(format!(
+            "Without machine {machine}, shard {} has no majority. Nodes on one machine need the same `zone`.",
+            shard.id
+        ))
+    })
 }
 
 fn redundancy_gap(facts: &ClusterFacts) -> Option<String> {
-    let node_hosts = count_hosts(&facts.status.nodes);
-    let coordinator_hosts = count_hosts(&facts.status.coordinators);
+    let node_machines = count_machines(&facts.status.nodes);
+    let coordinator_machines = count_machines(&facts.status.coordinators);
     let replication = facts.status.replication as usize;
-    if node_hosts.min(coordinator_hosts).min(replication) >= MIN_MACHINES {
-        return None;
+    if node_machines.min(coordinator_machines).min(replication) >= MIN_MACHINES {
+        return concentration_gap(&facts.status);
     }
     Some(format!(
-        "The nodes run on {} and the coordinators on {coordinator_hosts}, and a shard has {}.",
-        output::pluralize(node_hosts as u64, "machine"),
+        "The nodes run on {} and the coordinators on {coordinator_machines}, and a shard has {}.",
+        output::pluralize(node_machines as u64, "machine"),
         output::pluralize(replication as u64, "replica"),
     ))
 }

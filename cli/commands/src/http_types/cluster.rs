@@ -75,6 +75,7 @@ fn member(member: &v1::Member) -> Result<Member> {
         internal_addr: member.internal_addr.clone(),
         query_addr: member.query_addr.clone(),
         zone: member.zone.clone(),
+        machine: member.machine.clone(),
         is_alive: member.is_alive,
         seconds_since_last_seen: member.seconds_since_last_seen,
         state,

@@ -58,3 +58,32 @@ fn the_check_names_exactly_the_step_that_was_left_out() {
     let problem = v1::HealthProblem { kind: "clock_skew".into(), ..Default::default() };
     assert_eq!(names_after(|facts| facts.status.problems.push(problem)), ["clock_skew"]);
 }
+
+#[test]
+fn redundancy_goes_by_machines_and_by_what_the_loss_of_one_would_stop() {
+    let on_machines = |machines: &str| -> Vec<v1::Member> {
+        let member = |(id, machine): (u64, char)| v1::Member {
+            id,
+            internal_addr: format!("pod-{id}:7601"),
+            machine: Some(machine.to_string()),
+            ..Default::default()
+        };
+        (1..).zip(machines.chars()).map(member).collect()
+    };
+    for (coordinators, nodes, is_redundant) in [
+        ("abc", "abc", true),
+        ("aabbc", "abca", true),
+        ("aaa", "abc", false),
+        ("abc", "aab", false),
+        ("aaabc", "abc", false),
+        ("abc", "aabc", false),
+    ] {
+        let names = names_after(|facts| {
+            facts.status.coordinators = on_machines(coordinators);
+            facts.status.nodes = on_machines(nodes);
+            let replicas = [1, 2, 3].map(|node| v1::Replica { node, ..Default::default() }).into();
+            facts.status.shards = vec![v1::Shard { replicas, ..Default::default() }];
+        });
+        assert_eq!(names.is_empty(), is_redundant, "coordinators on {coordinators}, nodes on {nodes}: {names:?}");
+    }
+}

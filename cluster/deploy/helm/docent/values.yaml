@@ -68,7 +68,7 @@ node:
   settings:
     telemetry:
       format: json
-  # Where a node learns its zone. The replicas of a shard are spread over zones.
+  # Where a node learns its zone. The replicas of a shard are spread over zones, or without a zone over machines.
   #   podLabel:     from the pod's label topology.kubernetes.io/zone, which Kubernetes sets from version 1.35 on
   #   machineLabel: an init container reads that label of the machine, for which the chart creates a ClusterRole
   #   machineName:  each machine is a zone of its own

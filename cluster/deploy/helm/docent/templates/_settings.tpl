@@ -16,6 +16,9 @@ The user's settings may not repeat them, because the Services, probes and volume
 - name: POD_NAME
   valueFrom:
     fieldRef: {fieldPath: metadata.name}
+- name: MACHINE_NAME
+  valueFrom:
+    fieldRef: {fieldPath: spec.nodeName}
 {{- range $key, $value := merge $chartSettings $userSettings }}
 - name: DOCENT_{{ upper $.component }}__{{ $key | replace "." "__" | upper }}
   value: {{ quote $value }}
@@ -57,6 +60,7 @@ The user's settings may not repeat them, because the Services, probes and volume
 {{- define "docent.coordinatorSettings" -}}
 {{- $replication := .Values.coordinator.settings.replication | default 3 -}}
 pod_name: $(POD_NAME)
+machine: $(MACHINE_NAME)
 listen: 0.0.0.0:7401
 coordinators: {{ include "docent.coordinatorAddresses" . }}
 data_dir: /var/lib/docent/coordinator
@@ -73,6 +77,7 @@ backup_retention_s: {{ int64 .Values.backup.retentionSeconds }}
 {{- $domain := include "docent.componentDomain" (dict "root" . "component" "node") -}}
 {{- $service := include "docent.fullname" . -}}
 name: $(POD_NAME)
+machine: $(MACHINE_NAME)
 internal_listen: 0.0.0.0:7601
 query_listen: 0.0.0.0:7501
 advertise_internal: $(POD_NAME).{{ $domain }}:7601

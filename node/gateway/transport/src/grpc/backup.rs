@@ -137,6 +137,7 @@ fn encode_placement(
             related_collections(cluster_metadata, collection)
         },
         is_collection_key,
+        connectors: Some(v1::ConnectorNames { names: collection.connectors.keys().cloned().collect() }),
     }
 }
 

@@ -26,6 +26,7 @@ pub(crate) fn fake_cluster_metadata() -> ClusterMetadata {
         zone: String::new(),
         is_alive: true,
         state: NodeState::Active,
+        machine: None,
     };
     let settings = fake_algorithms().parse_settings(RawSettings::default()).unwrap();
     ClusterMetadata {

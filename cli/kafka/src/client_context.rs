@@ -1,6 +1,7 @@
 //! Receives librdkafka's callbacks. They run inside `poll`, on the thread that calls it.
 
 use super::report::{ConnectorReport, ProblemSource};
+use super::rewinds::OffsetReset;
 use parking_lot::Mutex;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
@@ -33,6 +34,7 @@ pub(super) struct KafkaContext {
     report: Arc<ConnectorReport>,
     last_error: Mutex<Option<ClientError>>,
     pending_rebalance: Mutex<Option<RebalanceStep>>,
+    pending_resets: Mutex<Vec<OffsetReset>>,
     is_closing: AtomicBool,
 }
 
@@ -42,6 +44,7 @@ impl KafkaContext {
             report,
             last_error: Mutex::default(),
             pending_rebalance: Mutex::default(),
+            pending_resets: Mutex::default(),
             is_closing: AtomicBool::new(false),
         }
     }
@@ -54,6 +57,11 @@ impl KafkaContext {
     /// Returns the step that the last `poll` has received, if any.
     pub(super) fn take_rebalance(&self) -> Option<RebalanceStep> {
         self.pending_rebalance.lock().take()
+    }
+
+    /// Returns the resets that `poll` has received since the last call.
+    pub(super) fn take_resets(&self) -> Vec<OffsetReset> {
+        std::mem::take(&mut *self.pending_resets.lock())
     }
 
     /// Makes later rebalances hand back the partitions at once. A consumer that is being closed waits for that.
@@ -72,7 +80,10 @@ impl ClientContext for KafkaContext {
                 tracing::info!("librdkafka: {facility}: {message}");
             }
             // librdkafka has no other way of telling that it has moved to another offset.
-            ("OFFSET", _) if message.contains("offset reset") => self.report.record_offset_reset(message),
+            ("OFFSET", _) if message.contains("offset reset") => {
+                self.report.record_offset_reset(message);
+                self.pending_resets.lock().extend(OffsetReset::parse(message));
+            }
             // The consumers and the producer of dead letters share one set of settings.
             ("CONFWARN", _) if message.contains("will be ignored by this") => {}
             // These arrive as errors or as failed commits too.

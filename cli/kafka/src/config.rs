@@ -2,10 +2,12 @@
 //!
 //! No error or log line quotes a value of the properties file that may be a secret.
 
+use super::group_names::shared_group;
 use docent_commands::commands::connect::{BrokerFlags, KafkaArgs, SaslMechanism};
 use docent_commands::error::{CliError, Result};
 use docent_commands::global_flags::variable;
 use docent_commands::settings_file;
+use docent_types::collection::DEFAULT_COLLECTION_NAME;
 use rdkafka::ClientConfig;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::KafkaError;
@@ -75,20 +77,23 @@ const ALIASES: [(&str, &str); 5] = [
 type Settings = BTreeMap<String, String>;
 
 /// What to read, and how to reach it.
+#[derive(Clone)]
 pub(super) struct KafkaConfig {
     /// Sorted and without repeats.
     pub(super) topics: Vec<String>,
     pub(super) group: String,
+    /// True if the user has named the group. Otherwise it is only a stand-in until the cluster has been reached.
+    pub(super) is_group_given: bool,
     pub(super) brokers: String,
     settings: Settings,
 }
 
 impl KafkaConfig {
-    /// Reads the files and the variable that the flags refer to. `collection` is `None` for the default one.
+    /// Reads the files and the variable that the flags refer to.
     ///
     /// # Errors
     /// A file is unreadable, or a setting is unknown, invalid, missing, or in conflict with a flag or a guarantee.
-    pub(super) fn from_args(args: &KafkaArgs, collection: Option<&str>) -> Result<KafkaConfig> {
+    pub(super) fn from_args(args: &KafkaArgs) -> Result<KafkaConfig> {
         let mut topics = args.topics.clone();
         topics.sort();
         topics.dedup();
@@ -99,9 +104,8 @@ impl KafkaConfig {
         };
         apply_broker_flags(&mut settings, &args.connection, variable(PASSWORD_VARIABLE))?;
         set_from_flag(&mut settings, "group.id", "--group", args.group.clone())?;
-        // In one group, the connectors of two collections would each get only a part of the records.
-        let prefix = collection.map_or("docent-".to_owned(), |name| format!("docent.{name}."));
-        set_default(&mut settings, "group.id", &format!("{prefix}{}", topics.join("-")));
+        let is_group_given = settings.contains_key("group.id");
+        set_default(&mut settings, "group.id", &shared_group(DEFAULT_COLLECTION_NAME, &topics));
         if args.until_end {
             set_default(&mut settings, "auto.commit.interval.ms", UNTIL_END_COMMIT_INTERVAL_MS);
         }
@@ -114,7 +118,14 @@ impl KafkaConfig {
 
         let group = required_setting(&settings, "group.id", "--group")?;
         let brokers = required_setting(&settings, "bootstrap.servers", "--brokers")?;
-        Ok(KafkaConfig { topics, group, brokers, settings })
+        Ok(KafkaConfig { topics, group, is_group_given, brokers, settings })
+    }
+
+    /// Returns the same settings for another consumer group.
+    pub(super) fn with_group(&self, group: &str) -> KafkaConfig {
+        let mut config = KafkaConfig { group: group.to_owned(), ..self.clone() };
+        config.settings.insert("group.id".to_owned(), group.to_owned());
+        config
     }
 
     /// Returns the settings for a client. A consumer ignores those of producers, and a producer those of consumers.

@@ -10,6 +10,7 @@ use super::dead_letters::DeadLetterSink;
 use super::delivery::{BatchDelivery, ClosedBatch, DeliveryOptions};
 use super::offsets::{PartitionOffsets, to_partition_list, to_partition_offsets};
 use super::report::{ConnectorReport, ProblemSource};
+use super::rewinds::PartitionRewinds;
 use docent_client::ClusterClient;
 use docent_commands::error::{CliError, Result};
 use docent_commands::import::sender::{BatchSender, ImportTarget};
@@ -17,10 +18,10 @@ use docent_ingest::row::ImportRecord;
 use docent_ingest::stream::StreamReader;
 use docent_runtime::{Clock, Supervisor, SystemClock};
 use docent_types::schema::AttributeSchema;
-use rdkafka::TopicPartitionList;
-use rdkafka::consumer::Consumer;
+use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::BorrowedMessage;
+use rdkafka::{Message, TopicPartitionList};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -36,6 +37,8 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 const PAUSE_DELAY: Duration = Duration::from_secs(2);
 /// The time that batches in flight get when their assignment ends. The whole group waits for that.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The minimum time between two explicit commits.
+const REWIND_COMMIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One member of the consumer group. Dropping it commits the released offsets and leaves the group.
 pub(super) struct GroupMember {
@@ -120,9 +123,12 @@ impl GroupMember {
     {
         let (batch_tx, batch_rx) = mpsc::channel(1);
         let (drain_tx, drain_rx) = oneshot::channel();
+        let rewinds = PartitionRewinds::default();
+        // These concern an earlier assignment.
+        self.consumer.context().take_resets();
         std::thread::scope(|scope| {
-            let delivering = scope.spawn(|| self.runtime.block_on(self.deliver_batches(batch_rx, drain_rx)));
-            let end = self.read_batches(partitions, reader, batch_tx);
+            let delivering = scope.spawn(|| self.runtime.block_on(self.deliver_batches(batch_rx, drain_rx, &rewinds)));
+            let end = self.read_batches(partitions, reader, batch_tx, &rewinds);
             let drain_timeout = if matches!(end, Ok(AssignmentEnd::Lost)) { Duration::ZERO } else { DRAIN_TIMEOUT };
             // The receiver is gone if the delivery has ended already.
             let _ = drain_tx.send(drain_timeout);
@@ -136,6 +142,7 @@ impl GroupMember {
         &self,
         batches: mpsc::Receiver<ClosedBatch<T>>,
         drain_timeout: oneshot::Receiver<Duration>,
+        rewinds: &PartitionRewinds,
     ) -> Result<()>
     where
         for<'a> ImportTarget<'a>: BatchSender<T>,
@@ -148,7 +155,7 @@ impl GroupMember {
         };
         let drain_timed_out = async { tokio::time::sleep(drain_timeout.await.unwrap_or_default()).await };
         tokio::select! {
-            result = delivery.run(batches, |offsets| self.release_offsets(offsets)) => result,
+            result = delivery.run(batches, |offsets| self.release_offsets(offsets, rewinds)) => result,
             () = drain_timed_out => {
                 tracing::warn!("giving up the batches in flight; the partitions' next reader reads them again");
                 Ok(())
@@ -157,11 +164,27 @@ impl GroupMember {
     }
 
     /// Allows librdkafka to commit offsets. It does so periodically, and when partitions are handed back.
-    fn release_offsets(&self, offsets: &PartitionOffsets) {
+    fn release_offsets(&self, offsets: &PartitionOffsets, rewinds: &PartitionRewinds) {
         if let Err(error) = to_partition_list(offsets).and_then(|list| self.consumer.store_offsets(&list)) {
             let message =
                 format!("cannot commit offsets: {error}; stored records may be read again, which is harmless");
             self.report.record_problem(ProblemSource::Kafka, "commit", &message);
+        }
+        rewinds.record_release(offsets);
+    }
+
+    /// Commits the offsets that have moved back. It does not wait for the cluster, because reading again loses nothing.
+    fn commit_rewinds(&self, rewinds: &PartitionRewinds) {
+        let offsets = rewinds.uncommitted();
+        if offsets.is_empty() {
+            return;
+        }
+        match to_partition_list(&offsets).and_then(|list| self.consumer.commit(&list, CommitMode::Sync)) {
+            Ok(()) => rewinds.record_commit(&offsets),
+            Err(error) => {
+                let message = format!("cannot commit the offsets after a reset: {error}; trying again");
+                self.report.record_problem(ProblemSource::Kafka, "rewind", &message);
+            }
         }
     }
 
@@ -171,19 +194,27 @@ impl GroupMember {
         partitions: &TopicPartitionList,
         reader: &mut R,
         batch_tx: mpsc::Sender<ClosedBatch<R::Record>>,
+        rewinds: &PartitionRewinds,
     ) -> Result<AssignmentEnd> {
         let clock = SystemClock::default();
         let mut batch = Batch::new(self.options.batch_size);
         let mut batch_due = Instant::now() + BATCH_INTERVAL;
         let mut sent_offsets = PartitionOffsets::new();
         let mut is_paused = false;
+        let mut rewind_commit_due = Instant::now();
         let end = loop {
             // A backlog goes into full batches, which cost the cluster much less for each event. So a batch that is due
             // still takes the records that have been fetched already, but waits for no more.
             let is_due = Instant::now() >= batch_due;
             let record = self.poll(if is_due && !is_paused { Duration::ZERO } else { POLL_TIMEOUT })?;
             let is_ready = is_due && record.is_none();
+            for reset in self.consumer.context().take_resets() {
+                self.release_offsets(&rewinds.record_reset(reset), rewinds);
+                sent_offsets.clear();
+                rewind_commit_due = Instant::now();
+            }
             if let Some(record) = record {
+                rewinds.record_read(record.topic(), record.partition());
                 if batch.record_count() == 0 {
                     reader.set_attribute_schema(self.attributes.borrow().clone());
                 }
@@ -191,6 +222,10 @@ impl GroupMember {
             }
             if let Some(end) = self.assignment_end(batch_tx.is_closed()) {
                 break end;
+            }
+            if Instant::now() >= rewind_commit_due {
+                self.commit_rewinds(rewinds);
+                rewind_commit_due = Instant::now() + REWIND_COMMIT_INTERVAL;
             }
             if !batch.is_full() && !is_ready {
                 continue;
@@ -212,7 +247,8 @@ impl GroupMember {
             // The position also moves past the markers of transactions, so a batch without records may have new
             // offsets.
             let position = self.consumer.position().and_then(|position| to_partition_offsets(&position));
-            let next_offsets = position.map_err(kafka_failed)?;
+            let mut next_offsets = position.map_err(kafka_failed)?;
+            rewinds.correct_position(&mut next_offsets);
             if batch.record_count() > 0 || next_offsets != sent_offsets {
                 sent_offsets.clone_from(&next_offsets);
                 batch.leave_out_personal_data(reader);

@@ -8,7 +8,10 @@
 //! | `config` | librdkafka's settings, from the flags and the properties file |
 //! | `client_context` | librdkafka's callbacks: logs, errors and rebalances |
 //! | `offsets` | checking the topics, and looking up their offsets and the group's |
+//! | `group_names` | the default names of consumer groups |
+//! | `group_start` | choosing the group, and where it starts without offsets |
 //! | `group_member` | polling the assigned partitions, and handing them back |
+//! | `rewinds` | the offsets that have moved back, and need an explicit commit |
 //! | `batch` | the records that are stored and committed together |
 //! | `delivery` | sending batches to the cluster, and releasing their offsets in order |
 //! | `dead_letters` | the topic or file for bad records |
@@ -23,9 +26,12 @@ mod dead_letters;
 mod delivery;
 mod dry_run;
 mod group_member;
+mod group_names;
+mod group_start;
 mod monitor;
 mod offsets;
 mod report;
+mod rewinds;
 
 use config::KafkaConfig;
 use dead_letters::DeadLetterSink;
@@ -33,7 +39,7 @@ use delivery::DeliveryOptions;
 use docent_backup::schema;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_commands::cli::CommandFuture;
-use docent_commands::commands::connect::{KafkaArgs, RecordKind, StartPosition};
+use docent_commands::commands::connect::{KafkaArgs, RecordKind};
 use docent_commands::error::{CliError, Result, is_transient};
 use docent_commands::global_flags::GlobalFlags;
 use docent_commands::import::connector_health::{self, ConnectorHealthReporter};
@@ -48,6 +54,8 @@ use docent_types::Error;
 use docent_types::collection::DEFAULT_COLLECTION_NAME;
 use docent_types::schema::AttributeSchema;
 use group_member::GroupMember;
+use group_names::{connector_name, has_reported};
+use group_start::{GroupStarter, StartedGroup};
 use monitor::LagMonitor;
 use offsets::OffsetClient;
 use report::{ConnectorReport, ProblemSource};
@@ -85,7 +93,7 @@ where
     R: StreamReader<Record: dry_run::Describe>,
     for<'a> ImportTarget<'a>: BatchSender<R::Record>,
 {
-    let mut config = KafkaConfig::from_args(args, None)?;
+    let mut config = KafkaConfig::from_args(args)?;
     let cluster = Arc::new(flags.cluster_client()?);
     let log_format = if flags.is_json() { LogFormat::Json } else { LogFormat::Text };
     let log_settings = TelemetrySettings { format: log_format, ..TelemetrySettings::default() };
@@ -104,25 +112,34 @@ where
     let mut signals = ShutdownSignals::listen()?;
     let startup = async {
         // Mistakes that concern Kafka are reported without waiting for the cluster.
-        let mut offsets = check_topics(args, offsets).await?;
+        check_topics(args, offsets).await?;
         let mut dead_letters = DeadLetterSink::open(args, &config, report.clone())?;
         let attributes = wait_for_cluster(&report, async || schema::fetch_attribute_types(&cluster).await).await?;
-        if let Some(collection) = wait_for_cluster(&report, async || fetch_collection(&cluster).await).await? {
-            config = KafkaConfig::from_args(args, Some(&collection))?;
-            offsets = OffsetClient::new(&config, report.clone(), cluster.timeout())?;
-            dead_letters.collection = Some(collection);
-        }
-        let monitor = prepare_topics(args, offsets, report.clone(), supervisor.clone()).await?;
-        Ok::<_, CliError>((monitor, dead_letters, attributes))
+        let placement = wait_for_cluster(&report, async || fetch_placement(&cluster).await).await?;
+        dead_letters.collection = Some(placement.collection.clone()).filter(|name| name != DEFAULT_COLLECTION_NAME);
+        let starter = GroupStarter {
+            config: config.clone(),
+            kind: args.kind,
+            start: args.start,
+            placement,
+            report: report.clone(),
+            timeout: cluster.timeout(),
+        };
+        let StartedGroup { offsets, predecessor } =
+            spawn_blocking(move || starter.start()).await.map_err(thread_failed)??;
+        config = config.with_group(offsets.group());
+        let monitor = start_monitor(args, offsets, report.clone(), supervisor.clone()).await?;
+        Ok::<_, CliError>((monitor, predecessor, dead_letters, attributes))
     };
-    let (monitor, dead_letters, attributes) = tokio::select! {
+    let (monitor, predecessor, dead_letters, attributes) = tokio::select! {
         prepared = startup => prepared?,
         signal = signals.next() => return stopped_by_signal(args, signal),
     };
-    let name = format!("kafka {}", config.group);
+    let predecessor = predecessor.as_deref();
     // Joining would only make the group's other members rebalance.
     let Some(monitor) = monitor else {
-        connector_health::report_run(&cluster, &name).await;
+        tracing::info!("group {} has nothing to read", config.group);
+        report_run(&cluster, &config.group, predecessor).await;
         report.print_summary(flags.output);
         return Ok(());
     };
@@ -150,40 +167,35 @@ where
         end_reached = &mut monitoring => {
             stop(&supervisor, consuming, &mut signals).await.and(end_reached.map_err(thread_failed))
         }
-        never = report_health(&cluster, &name, &report), if !args.until_end => match never {},
         never = follow_schema(&cluster, attributes_tx, &report) => match never {},
+        never = report_health(&cluster, &config.group, predecessor, &report), if !args.until_end => match never {},
         signal = signals.next() => {
             tracing::info!("{signal} received; committing and leaving the group");
             stop(&supervisor, consuming, &mut signals).await.and(stopped_by_signal(args, signal))
         }
     };
     if args.until_end && result.is_ok() {
-        connector_health::report_run(&cluster, &name).await;
+        report_run(&cluster, &config.group, predecessor).await;
     }
     report.print_summary(flags.output);
     result
 }
 
-/// Checks that the topics exist, and hands the client back.
-async fn check_topics(args: &KafkaArgs, offsets: OffsetClient) -> Result<OffsetClient> {
+/// Checks that the topics exist.
+async fn check_topics(args: &KafkaArgs, offsets: OffsetClient) -> Result<()> {
     let dead_letter_topic = args.dead_letter_topic.clone();
-    let check = spawn_blocking(move || offsets.check_topics(dead_letter_topic.as_deref()).map(|()| offsets));
-    check.await.map_err(thread_failed)?
+    spawn_blocking(move || offsets.check_topics(dead_letter_topic.as_deref())).await.map_err(thread_failed)?
 }
 
-/// Applies `--start`. Returns the monitor of the topics' lag, or `None` if `--until-end` has nothing to read.
-async fn prepare_topics(
+/// Returns the monitor of the topics' lag, or `None` if `--until-end` has nothing to read.
+async fn start_monitor(
     args: &KafkaArgs,
     offsets: OffsetClient,
     report: Arc<ConnectorReport>,
     supervisor: Supervisor,
 ) -> Result<Option<LagMonitor>> {
-    let starts_at_end = args.start == StartPosition::Latest;
     let stops_at_end = args.until_end;
     let preparation = spawn_blocking(move || {
-        if starts_at_end {
-            offsets.skip_to_end_of_new_topics()?;
-        }
         let target = stops_at_end.then(|| offsets.fetch_end_offsets()).transpose()?;
         let mut monitor = LagMonitor::new(offsets, target, report, supervisor);
         Ok::<_, CliError>(if monitor.is_finished() { None } else { Some(monitor) })
@@ -191,11 +203,9 @@ async fn prepare_topics(
     preparation.await.map_err(thread_failed)?
 }
 
-/// Returns the name of the collection that the flags or the key select, or `None` for the default one.
-async fn fetch_collection(cluster: &ClusterClient) -> Result<Option<String>, Error> {
-    let request = v1::GetCollectionRequest { name: String::new(), without_usage: true };
-    let collection = cluster.call_idempotent(GrpcClient::get_collection, request).await?;
-    Ok(Some(collection.name).filter(|name| name != DEFAULT_COLLECTION_NAME))
+/// Describes the collection that the flags or the key select.
+async fn fetch_placement(cluster: &ClusterClient) -> Result<v1::Placement, Error> {
+    cluster.call_idempotent(GrpcClient::describe_placement, v1::DescribePlacementRequest { with_key: false }).await
 }
 
 /// Repeats a call until the cluster responds.
@@ -235,11 +245,38 @@ async fn follow_schema(
 }
 
 /// Keeps telling the cluster whether the group makes progress.
-async fn report_health(cluster: &ClusterClient, name: &str, report: &ConnectorReport) -> Infallible {
-    let mut health = ConnectorHealthReporter::new(name.to_owned(), HEALTH_INTERVAL);
+async fn report_health(
+    cluster: &ClusterClient,
+    group: &str,
+    predecessor: Option<&str>,
+    report: &ConnectorReport,
+) -> Infallible {
+    let mut health = ConnectorHealthReporter::new(connector_name(group), HEALTH_INTERVAL);
     loop {
         health.record_attempt(cluster, !report.is_stalled()).await;
+        // A copy that has not been upgraded yet reports the predecessor again.
+        if let Some(predecessor) = predecessor
+            && let Ok(placement) = fetch_placement(cluster).await
+            && has_reported(&placement, group)
+            && has_reported(&placement, predecessor)
+        {
+            retire_group(cluster, predecessor).await;
+        }
         tokio::time::sleep(HEALTH_INTERVAL).await;
+    }
+}
+
+/// Tells the cluster that a run with `--until-end` has succeeded.
+async fn report_run(cluster: &ClusterClient, group: &str, predecessor: Option<&str>) {
+    connector_health::report_run(cluster, &connector_name(group)).await;
+    if let Some(predecessor) = predecessor {
+        retire_group(cluster, predecessor).await;
+    }
+}
+
+async fn retire_group(cluster: &ClusterClient, group: &str) {
+    if let Err(error) = connector_health::retire(cluster, &connector_name(group)).await {
+        tracing::warn!("cannot tell the cluster that group {group} has been replaced: {error}");
     }
 }
 

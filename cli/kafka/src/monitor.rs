@@ -106,6 +106,10 @@ impl LagMonitor {
     fn has_reached_target(&self) -> KafkaResult<bool> {
         let (Some(target), Some(bounds)) = (&self.target, &self.bounds) else { return Ok(false) };
         let committed = self.offsets.fetch_committed(&bounds.partitions)?;
+        // Such an offset must be replaced even in an empty partition, or records would be skipped once that has grown.
+        if bounds.beyond_end.iter().any(|(id, offset)| committed.get(id) == Some(offset)) {
+            return Ok(false);
+        }
         Ok(target.iter().all(|(id, target)| bounds.next_offset(id, committed.get(id).copied()) >= *target))
     }
 

@@ -77,6 +77,10 @@ impl OffsetClient {
         &self.consumer
     }
 
+    pub(super) fn group(&self) -> &str {
+        &self.group
+    }
+
     /// Passes the client's queued logs and errors to its context.
     pub(super) fn serve_callbacks(&self) {
         while self.consumer.poll(CALLBACK_TIMEOUT).is_some() {}
@@ -161,21 +165,48 @@ impl OffsetClient {
         self.retry("look up the end of the topics", || self.fetch_bound(&self.fetch_partitions()?, Offset::End))
     }
 
-    /// Commits the end of each topic for which the group has no offset yet.
-    ///
-    /// librdkafka's `auto.offset.reset=latest` would lose records: those that arrive in an idle partition while the
-    /// connector restarts, the first ones of a new partition, and all that are left after an offset out of range.
-    pub(super) fn skip_to_end_of_new_topics(&self) -> Result<()> {
-        // The commit fails if another copy has formed the group meanwhile. The next attempt then finds its offsets.
-        self.retry("start at the end of the topics", || {
+    /// Returns the group's offsets in the topics, or `None` if the brokers deny access to the group.
+    pub(super) fn fetch_position(&self) -> Result<Option<PartitionOffsets>> {
+        let is_denial = |code| code == Some(RDKafkaErrorCode::GroupAuthorizationFailed);
+        self.retry("look up the offsets", || {
             let partitions = self.fetch_partitions()?;
-            let committed = self.fetch_committed(&partitions)?;
-            let mut ends = self.fetch_bound(&partitions, Offset::End)?;
-            ends.retain(|id, _| !committed.keys().any(|read| read.topic == id.topic));
-            if ends.is_empty() {
+            let committed = self.consumer.committed_offsets(partitions, CONNECT_ATTEMPT_TIMEOUT);
+            let error = match committed.and_then(|committed| to_partition_offsets(&committed)) {
+                Ok(position) => return Ok(Some(position)),
+                Err(error) => error,
+            };
+            // If the brokers do not even name the group's coordinator, the lookup itself only times out.
+            self.serve_callbacks();
+            let cause = self.consumer.context().last_error().map(|cause| cause.code);
+            if is_denial(error.rdkafka_error_code()) || is_denial(cause) { Ok(None) } else { Err(error) }
+        })
+    }
+
+    /// Commits 0 for each of the group's `offsets` that lies beyond its partition's end, and returns their number.
+    pub(super) fn rewind_offsets_beyond_end(&self, mut offsets: PartitionOffsets) -> KafkaResult<usize> {
+        let ends = self.fetch_bound(&self.fetch_partitions()?, Offset::End)?;
+        offsets.retain(|id, offset| ends.get(id).is_some_and(|end| *offset > *end));
+        offsets.values_mut().for_each(|offset| *offset = 0);
+        if !offsets.is_empty() {
+            self.consumer.commit(&to_partition_list(&offsets)?, CommitMode::Sync)?;
+        }
+        Ok(offsets.len())
+    }
+
+    /// Commits `start` for each topic in which the group has no offset yet.
+    ///
+    /// For the end of the topics, librdkafka's `auto.offset.reset=latest` would lose records: those that arrive in an
+    /// idle partition during a restart, the first ones of a new partition, and all after an offset out of range.
+    pub(super) fn start_new_topics_at(&self, start: &PartitionOffsets) -> Result<()> {
+        // The commit fails if another copy has formed the group meanwhile. The next attempt then finds its offsets.
+        self.retry("commit the first offsets", || {
+            let committed = self.fetch_committed(&self.fetch_partitions()?)?;
+            let mut start = start.clone();
+            start.retain(|id, _| !committed.keys().any(|read| read.topic == id.topic));
+            if start.is_empty() {
                 return Ok(());
             }
-            self.consumer.commit(&to_partition_list(&ends)?, CommitMode::Sync)
+            self.consumer.commit(&to_partition_list(&start)?, CommitMode::Sync)
         })
     }
 

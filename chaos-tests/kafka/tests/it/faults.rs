@@ -1,7 +1,8 @@
 //! The connector through outages of the cluster and of the brokers, kills and rebalances.
 
 use super::fixture::{
-    Connector, MockKafka, TIMEOUT, connector_command, numbered_event, parse_lines, small_cluster, stored_numbers,
+    Connector, MockKafka, TIMEOUT, connector_command, logged_group, numbered_event, parse_lines, small_cluster,
+    stored_numbers,
 };
 use crate::support::eventually;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
@@ -108,7 +109,7 @@ fn an_outage_shows_as_lag_and_costs_no_record_and_no_rebalance_and_sigterm_commi
     let exit = connector.wait();
     assert_eq!(exit.code, Some(0), "{}", exit.log);
     assert!(!exit.log.contains("user-"), "the log must hold no user id:\n{}", exit.log);
-    assert_eq!(kafka.committed_count("docent-clicks", "clicks", PARTITIONS), topic.record_count());
+    assert_eq!(kafka.committed_count(logged_group(&exit.log), "clicks", PARTITIONS), topic.record_count());
     topic.assert_stored(&cluster);
 }
 
@@ -173,9 +174,11 @@ fn the_stored_events_equal_the_topic_after_kills_of_connectors_and_nodes() {
         }
     }
 
+    connectors[0].wait_for_metric("docent_kafka_assignments_total", |count| count > 0.0);
+    let log = connectors[0].log();
     eventually("the group has committed everything", || {
         std::thread::sleep(Duration::from_millis(200)); // between lookups, each of which makes a new client
-        kafka.committed_count("docent-clicks", "clicks", PARTITIONS) == topic.record_count()
+        kafka.committed_count(logged_group(&log), "clicks", PARTITIONS) == topic.record_count()
     });
     connectors.iter_mut().for_each(Connector::assert_running);
     topic.assert_stored(&cluster);

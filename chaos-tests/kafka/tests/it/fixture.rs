@@ -4,7 +4,7 @@ use docent_chaos::client::NodeClient;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::OwnedMessage;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, BaseRecord, DefaultProducerContext, Producer};
@@ -93,6 +93,14 @@ impl MockKafka {
         (0..count).map(|_| consumer.poll(TIMEOUT).expect("a record is missing").unwrap().detach()).collect()
     }
 
+    /// Sets a group's offset in a topic's first partition.
+    pub(super) fn commit(&self, group: &str, topic: &str, offset: i64) {
+        let consumer: BaseConsumer = self.client_config().set("group.id", group).create().unwrap();
+        let mut partitions = TopicPartitionList::new();
+        partitions.add_partition_offset(topic, 0, Offset::Offset(offset)).unwrap();
+        consumer.commit(&partitions, CommitMode::Sync).unwrap();
+    }
+
     /// Returns the sum of a group's committed offsets, which without transactions is its number of finished records.
     pub(super) fn committed_count(&self, group: &str, topic: &str, partition_count: i32) -> i64 {
         let consumer: BaseConsumer = self.client_config().set("group.id", group).create().unwrap();
@@ -108,6 +116,13 @@ pub(super) fn connector_command(cluster: &TestCluster, brokers: &str, arguments:
     let mut command = cluster.cli_command(&["connect", "kafka", "--output", "json", "--brokers", brokers]).unwrap();
     command.args(arguments.split_whitespace()).current_dir(cluster.dir()).env_remove("DOCENT_KAFKA_PASSWORD");
     command
+}
+
+/// Returns the group that a connector's log names.
+#[track_caller]
+pub(super) fn logged_group(log: &str) -> &str {
+    let Some((_, rest)) = log.split_once(" as group ") else { panic!("no group in:\n{log}") };
+    rest.split(';').next().unwrap()
 }
 
 /// Returns the JSON lines of a text.

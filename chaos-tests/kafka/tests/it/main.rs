@@ -5,6 +5,7 @@
 //! | `fixture` | the brokers, a producer, and connector processes |
 //! | `proxy` | what the mock brokers lack: TLS, SASL, and the list of aborted transactions |
 //! | `records` | mapping, event ids, dead letters, items and users, and where reading starts |
+//! | `groups` | default groups, and positions that are out of range, expired or another cluster's |
 //! | `security` | TLS, SASL and aborted transactions, and the messages for wrong settings |
 //! | `faults` | outages, kills and rebalances |
 //! | `rate` | the benchmark against `docent import` |
@@ -17,6 +18,7 @@
 
 mod faults;
 mod fixture;
+mod groups;
 mod proxy;
 mod rate;
 mod records;

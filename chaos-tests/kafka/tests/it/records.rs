@@ -1,8 +1,8 @@
 //! What the connector makes of records, and where it starts to read.
 
 use super::fixture::{
-    Connector, FIRST_EVENT_MS, MockKafka, TIMEOUT, connector_command, event_time_ms, numbered_event, parse_lines,
-    small_cluster, stored_events, stored_numbers,
+    Connector, FIRST_EVENT_MS, MockKafka, TIMEOUT, connector_command, event_time_ms, logged_group, numbered_event,
+    parse_lines, small_cluster, stored_events, stored_numbers,
 };
 use crate::support::must;
 use docent_chaos::test_cluster::{TestCluster, docent_binary};
@@ -15,7 +15,7 @@ use std::process::Command;
 
 const GUIDE: &str = "docs/kafka.md";
 
-/// Runs a block of the guide, and returns its standard output.
+/// Runs a block of the guide, and returns its standard output and its log.
 fn run_guide_block(name: &str, cluster: &TestCluster, kafka: &MockKafka) -> String {
     let script = docs::code_block(GUIDE, name).unwrap().replace("kafka-1:9092", &kafka.address());
     let path = format!("{}:{}", docent_binary().unwrap().parent().unwrap().display(), std::env::var("PATH").unwrap());
@@ -23,7 +23,7 @@ fn run_guide_block(name: &str, cluster: &TestCluster, kafka: &MockKafka) -> Stri
     shell.args(["-euo", "pipefail", "-c", &script]).current_dir(cluster.dir()).env("PATH", path);
     let output = credentials::direct_cli_to(&mut shell, &cluster.addresses()).output().unwrap();
     assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
 #[track_caller]
@@ -61,12 +61,12 @@ fn good_records_are_stored_once_however_often_they_are_read_and_bad_ones_are_dea
     assert_eq!(stored_events(&cluster), [] as [Value; 0]);
     assert_eq!(kafka.committed_count("docent-clicks", "clicks", 2), 0);
 
-    run_guide_block("until-end", &cluster, &kafka);
+    let log = run_guide_block("until-end", &cluster, &kafka);
     let events = stored_events(&cluster);
     assert_eq!(events.len(), 8, "{events:#?}");
     assert_eq!(events.iter().filter(|event| event_time_ms(event) == FIRST_EVENT_MS).count(), 2);
     assert!(events.iter().any(|event| event["event_id"] == "order-17"));
-    assert_eq!(kafka.committed_count("docent-clicks", "clicks", 2), 14);
+    assert_eq!(kafka.committed_count(logged_group(&log), "clicks", 2), 14);
     let default_letters = std::fs::read_to_string(cluster.dir().join("docent-dead-letters.jsonl")).unwrap();
     assert!(default_letters.lines().count() == 5 && !default_letters.contains("eve"), "{default_letters}");
 
@@ -167,9 +167,12 @@ fn each_collection_reads_the_whole_topic_and_is_named_in_its_dead_letters() {
     kafka.flush();
 
     let command = || connector_command(&cluster, &kafka.address(), "clicks --until-end");
-    assert_counts(&Connector::run(command().env("DOCENT_KEY", shop_key.trim())), &[("accepted", 1)]);
+    let exit = Connector::spawn(command().env("DOCENT_KEY", shop_key.trim())).wait();
+    assert_eq!(exit.code, Some(0), "{}", exit.log);
+    assert_counts(&exit.summary, &[("accepted", 1)]);
     assert_eq!(stored_events(&cluster), [] as [Value; 0]);
-    assert_eq!(kafka.committed_count("docent.shop.clicks", "clicks", 1), 2);
+    assert!(logged_group(&exit.log).starts_with("docent.shop.clicks."), "{}", exit.log);
+    assert_eq!(kafka.committed_count(logged_group(&exit.log), "clicks", 1), 2);
     assert_counts(&Connector::run(&mut command()), &[("accepted", 1)]);
 
     let letters = parse_lines(&std::fs::read_to_string(cluster.dir().join("docent-dead-letters.jsonl")).unwrap());

@@ -1,6 +1,8 @@
 //! TLS, SASL and aborted transactions through the proxy, and what the connector says when it cannot connect.
 
-use super::fixture::{Connector, MockKafka, TIMEOUT, connector_command, numbered_event, small_cluster, stored_numbers};
+use super::fixture::{
+    Connector, MockKafka, TIMEOUT, connector_command, logged_group, numbered_event, small_cluster, stored_numbers,
+};
 use super::proxy::{self, FETCH_VERSION, PASSWORD, ProxyOptions, USERNAME};
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
@@ -60,7 +62,11 @@ fn only_committed_transactions_are_stored_over_tls_and_scram() {
     assert_eq!(exit.code, Some(0), "{}", exit.log);
     assert!(exit.log.contains("SCRAM") && !exit.log.contains(PASSWORD), "{}", exit.log);
     assert_eq!(stored_numbers(&cluster), [0, 1, 2, 6, 7, 8]);
-    assert_eq!(kafka.committed_count("docent-clicks", "clicks", 1), 12, "the last marker must be committed too");
+    assert_eq!(
+        kafka.committed_count(logged_group(&exit.log), "clicks", 1),
+        12,
+        "the last marker must be committed too"
+    );
 }
 
 #[test]

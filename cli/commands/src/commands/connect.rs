@@ -42,11 +42,11 @@ pub struct KafkaArgs {
     /// Topics to read
     #[arg(required = true, value_name = "TOPIC", value_parser = parse_topic)]
     pub topics: Vec<String>,
-    /// Consumer group, under which Kafka keeps the position [default: group.id of --properties, or docent- followed by
-    /// the names of the topics; in a collection, docent.COLLECTION. followed by them]
+    /// Consumer group, under which Kafka keeps the position [default: group.id of --properties, or docent-TOPICS.ID,
+    /// in a collection docent.COLLECTION.TOPICS.ID; the id differs for each cluster, restored copy and --kind]
     #[arg(long, value_name = "NAME")]
     pub group: Option<String>,
-    /// Where a group starts in a topic that it has never read
+    /// Where a new group starts; one whose offsets Kafka has discarded continues with the oldest record
     #[arg(long, value_enum, default_value_t)]
     pub start: StartPosition,
     /// Exit once the group has stored everything that the topics held when this command began

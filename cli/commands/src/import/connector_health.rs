@@ -108,9 +108,13 @@ pub(super) fn import_name(source: &str) -> String {
     name
 }
 
+/// Returns a connector's name as the cluster stores it.
+pub fn stored_name(name: &str) -> String {
+    name[..name.floor_char_boundary(MAX_SOURCE_BYTES)].replace(is_forbidden_in_name, "_")
+}
+
 async fn send_report(cluster: &ClusterClient, mut request: v1::UpdateConnectorRequest) -> Result<()> {
-    let name_bytes = request.name.floor_char_boundary(MAX_SOURCE_BYTES);
-    request.name = request.name[..name_bytes].replace(is_forbidden_in_name, "_");
+    request.name = stored_name(&request.name);
     let call = cluster.call_idempotent(GrpcClient::update_connector, request);
     match Deadline::after(REPORT_TIMEOUT).run_with_timeout("the report", call).await {
         // A cluster watches connectors only once its upgrade from 0.2.0 is finalized.

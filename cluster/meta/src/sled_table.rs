@@ -81,6 +81,9 @@ impl MetaTable for SledTable {
             }
         }
         let file = self.file.lock();
+        // sled frees space, and may truncate the file, as soon as it has flushed what replaces that space. It defers
+        // this step to the end of the current epoch, so the guard holds it back until the flush is durable.
+        let _epoch_guard = sled::pin();
         self.db.write().apply_batch(writes).map_err(error_message)?;
         self.db.read().flush().map_err(error_message)?;
         file.sync_all().map_err(error_message)

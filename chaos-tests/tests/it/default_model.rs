@@ -302,7 +302,8 @@ fn likes_of_a_new_item_count_before_its_first_training_and_after_it() {
     send_events(&client, &likes);
     train(&cluster, &[]);
 
-    // The item `bare` gets the same likes as `hit`, but has no metadata.
+    // The item `bare` gets the same likes as `hit`, but has only a title that no other item shares.
+    put_items(&client, &[json!({ "item_id": "bare", "title": "Zzz" })]);
     put_items(&client, &["hit", "flop"].map(|item| json!({ "item_id": item, "categories": ["kind0"] })));
     let users_of_kind: Vec<String> = (0..800).step_by(KIND_COUNT).map(|user| format!("u{user}")).collect();
     let (fans, others) = users_of_kind.split_at(70);

@@ -10,6 +10,8 @@ use std::collections::HashMap;
 
 /// A catalog counts as whole if it has this many items for each stub.
 const MIN_CATALOG_ITEMS_PER_STUB: u64 = 4;
+/// The share of stubs says nothing about a smaller catalog.
+const MIN_CATALOG_ITEMS: u64 = 10;
 
 /// The stubs of an item table.
 #[derive(Debug, Default)]
@@ -50,7 +52,7 @@ impl StubTracker {
     pub(crate) fn review(&mut self, visible_count: u64) -> Option<ApplyEffects> {
         let stub_count = (self.is_taken_down.len() - self.taken_down_count) as u64;
         let catalog_count = if self.are_hidden { visible_count } else { visible_count.saturating_sub(stub_count) };
-        let should_hide = catalog_count >= MIN_CATALOG_ITEMS_PER_STUB * stub_count.max(1);
+        let should_hide = catalog_count >= MIN_CATALOG_ITEMS.max(MIN_CATALOG_ITEMS_PER_STUB * stub_count);
         if should_hide == self.are_hidden {
             return None;
         }
@@ -76,9 +78,9 @@ mod tests {
         let mut tracker = StubTracker::default();
         tracker.upsert_item(&ItemState::new(Item::stub(ids[0].clone()), false));
         tracker.upsert_item(&ItemState::new(Item::stub(ids[1].clone()), true));
-        assert!(tracker.review(4).is_none());
-        assert_eq!(tracker.review(5).unwrap().items_taken_down, ids[..1]);
-        assert!(tracker.review(4).is_none() && tracker.hides(&ids[0]));
-        assert_eq!(tracker.review(3).unwrap().items_restored, ids[..1]);
+        assert!(tracker.review(10).is_none());
+        assert_eq!(tracker.review(11).unwrap().items_taken_down, ids[..1]);
+        assert!(tracker.review(10).is_none() && tracker.hides(&ids[0]));
+        assert_eq!(tracker.review(9).unwrap().items_restored, ids[..1]);
     }
 }

@@ -842,6 +842,9 @@ impl NodeDependencies {
         };
         let heartbeats = sender.send_heartbeats(staged, deleted_replicas, shared.cluster_metadata.clone());
         self.supervisor.spawn_cancellable("heartbeat", OnExit::Fatal, heartbeats);
+        let gateway = gateway.clone();
+        let clock_check = async move { gateway.follow_majority_clock().await };
+        self.supervisor.spawn_cancellable("clock check", OnExit::Fatal, clock_check);
     }
 
     fn spawn_training_tasks(&self, shared: &SharedComponents, gateway: &Gateway, worker: Arc<TrainingWorker>) {

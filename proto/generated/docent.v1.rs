@@ -161,6 +161,10 @@ pub struct User {
     /// this field shows that its data is newer than the erasure.
     #[prost(int64, optional, tag = "8")]
     pub last_erased_ms: ::core::option::Option<i64>,
+    /// When the user had opted out of collection, as ISO 8601 intervals. Events of these times are never stored. The
+    /// opt-out that is in force ends with `..`. An import adds these periods to the user's.
+    #[prost(string, repeated, tag = "9")]
+    pub opt_out_periods: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PutUsersRequest {
@@ -3096,6 +3100,12 @@ pub struct ExportRequest {
     /// For ExportItems: if true, the pages have `store_rows` in place of `items`.
     #[prost(bool, tag = "3")]
     pub store_rows: bool,
+    /// For ExportItems: if true, the pages have `deleted_items` in place of `items`.
+    #[prost(bool, tag = "4")]
+    pub deleted_items: bool,
+    /// For ExportErasures: if true, the pages have `erased_orders` in place of `erasures`.
+    #[prost(bool, tag = "5")]
+    pub erased_orders: bool,
 }
 /// The tombstone of an erased user.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3122,6 +3132,9 @@ pub struct ErasurePage {
     /// Erasures hold hashes of pseudonyms, so only a cluster with this data key can import them.
     #[prost(string, tag = "2")]
     pub data_key_fingerprint: ::prost::alloc::string::String,
+    /// Encrypted pages that keep the orders of erased users from returning under another user. Import them unchanged.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub erased_orders: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportErasuresResponse {}
@@ -3148,6 +3161,26 @@ pub struct ItemPage {
     pub items: ::prost::alloc::vec::Vec<Item>,
     #[prost(message, repeated, tag = "2")]
     pub store_rows: ::prost::alloc::vec::Vec<StoreRow>,
+    #[prost(message, repeated, tag = "3")]
+    pub deleted_items: ::prost::alloc::vec::Vec<DeletedItem>,
+}
+/// The tombstone of an item.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeletedItem {
+    #[prost(string, tag = "1")]
+    pub item_id: ::prost::alloc::string::String,
+    /// A take-down applies again if the item is created again.
+    #[prost(bool, tag = "2")]
+    pub is_taken_down: bool,
+    /// If true, the item was deleted by undoing an import, and any later import may create it again.
+    #[prost(bool, tag = "3")]
+    pub is_undone_import: bool,
+    /// For a variant, the attribute that named its product.
+    #[prost(string, tag = "4")]
+    pub product_attribute: ::prost::alloc::string::String,
+    /// For a variant, its value of that attribute. A block of the variant goes on hiding this product.
+    #[prost(string, tag = "5")]
+    pub product: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UserPage {
@@ -3175,6 +3208,9 @@ pub struct ImportItemsRequest {
     /// If true, items that were deleted in this cluster are created again. Otherwise they are skipped.
     #[prost(bool, tag = "2")]
     pub restore_deleted: bool,
+    /// The tombstones of an export, which are stored after `items`. An item that exists stays as it is.
+    #[prost(message, repeated, tag = "3")]
+    pub deleted_items: ::prost::alloc::vec::Vec<DeletedItem>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportItemsResponse {

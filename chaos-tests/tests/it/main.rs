@@ -60,6 +60,7 @@ mod importing;
 mod indirect_access;
 mod invalid_input;
 mod item_age;
+mod lasting_choices;
 mod late_calls;
 mod limits;
 mod list_kinds;

@@ -1,8 +1,12 @@
 //! The file in which an export carries erasures to another cluster: one JSON object per erased user, without the id.
 //!
 //! Without it, an erased user's old events would be accepted again after a move, and their opt-outs would be lifted.
+//! A second file has their orders, which a source could otherwise bring back as a guest's. Each of its lines is a page
+//! that the cluster has encrypted, in Base64.
 
 use crate::error::{CliError, Result};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use docent_backup::{decode_hex, encode_hex};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_ingest::file::InputFile;
@@ -12,6 +16,8 @@ use serde::{Deserialize, Serialize};
 
 /// The number of erasure marks in one request. A mark takes at most 4 KiB.
 const BATCH_SIZE: usize = 250;
+/// A request takes no further page of erased orders beyond this size.
+const ORDER_BATCH_BYTES: usize = 256 << 10;
 
 /// A line of the file. Hashes and keys are hexadecimal.
 #[derive(Serialize, Deserialize)]
@@ -75,13 +81,47 @@ pub async fn import(cluster: &ClusterClient, file: &InputFile, data_key: &str, i
             batch.push(mark);
         }
         if batch.len() == BATCH_SIZE {
-            send(cluster, data_key, std::mem::take(&mut batch)).await?;
+            send_marks(cluster, data_key, std::mem::take(&mut batch)).await?;
         }
     }
     if !batch.is_empty() {
-        send(cluster, data_key, batch).await?;
+        send_marks(cluster, data_key, batch).await?;
     }
     Ok(count)
+}
+
+/// Formats a page of erased orders as a line of their file, without a line break.
+pub fn format_order_line(page: &[u8]) -> String {
+    STANDARD.encode(page)
+}
+
+/// Like [`import`], for the file of erased orders.
+///
+/// # Errors
+/// An invalid line aborts the import, because continuing could bring back those orders.
+pub async fn import_orders(cluster: &ClusterClient, file: &InputFile, data_key: &str, is_dry_run: bool) -> Result<()> {
+    let mut lines = file.lines()?;
+    let mut batch = empty_page(data_key);
+    let mut batch_bytes = 0;
+    while let Some(line) = lines.next_line().map_err(|error| CliError::io("read", file.path(), &error))? {
+        let page = STANDARD.decode(line.bytes.trim_ascii()).map_err(|error| {
+            CliError::failed(format!("{}, line {}: {error}", file.name(), line.number))
+                .with_hint("no users or events were imported; export again")
+        })?;
+        if is_dry_run || page.is_empty() {
+            continue;
+        }
+        batch_bytes += page.len();
+        batch.erased_orders.push(page.into());
+        if batch_bytes >= ORDER_BATCH_BYTES {
+            send(cluster, std::mem::replace(&mut batch, empty_page(data_key))).await?;
+            batch_bytes = 0;
+        }
+    }
+    if batch_bytes > 0 {
+        send(cluster, batch).await?;
+    }
+    Ok(())
 }
 
 /// Asks the cluster whether it has the data key with this fingerprint, by importing no erasures under it.
@@ -89,16 +129,20 @@ pub async fn import(cluster: &ClusterClient, file: &InputFile, data_key: &str, i
 /// # Errors
 /// `Conflict` if it has another key.
 pub async fn check_data_key(cluster: &ClusterClient, data_key: &str) -> docent_types::Result<()> {
-    let page = v1::ErasurePage { erasures: Vec::new(), data_key_fingerprint: data_key.to_owned() };
-    cluster.call_idempotent(GrpcClient::import_erasures, page).await.map(drop)
+    cluster.call_idempotent(GrpcClient::import_erasures, empty_page(data_key)).await.map(drop)
 }
 
-async fn send(cluster: &ClusterClient, data_key: &str, erasures: Vec<v1::Erasure>) -> Result<()> {
+fn empty_page(data_key: &str) -> v1::ErasurePage {
+    v1::ErasurePage { data_key_fingerprint: data_key.to_owned(), ..v1::ErasurePage::default() }
+}
+
+async fn send_marks(cluster: &ClusterClient, data_key: &str, erasures: Vec<v1::Erasure>) -> Result<()> {
+    send(cluster, v1::ErasurePage { erasures, ..empty_page(data_key) }).await
+}
+
+async fn send(cluster: &ClusterClient, page: v1::ErasurePage) -> Result<()> {
     cluster
-        .call_idempotent(
-            GrpcClient::import_erasures,
-            v1::ErasurePage { erasures, data_key_fingerprint: data_key.to_owned() },
-        )
+        .call_idempotent(GrpcClient::import_erasures, page)
         .await
         .map_err(|error| CliError::from(error).with_hint("no users or events were imported; run the import again"))?;
     Ok(())

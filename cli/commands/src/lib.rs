@@ -22,7 +22,8 @@
 //! | [`paging`] | the flags of commands that list in pages |
 //! | [`output_file`] | files that are either complete or absent |
 //! | `path_arguments`, `settings_file` | checks on the paths and small files that commands take |
-//! | [`erasures`] | the file of an export's erasures |
+//! | `deleted_items` | the file of an export's deleted items |
+//! | [`erasures`] | the files of an export's erasures and erased orders |
 //! | [`http_types`], [`json_lines`] | the JSON of `--output json`, and of exported and generated files |
 //! | [`import`] | the pipeline that sends files to a cluster |
 //! | [`generate`] | the deterministic data generator |
@@ -33,6 +34,7 @@ pub mod cli;
 mod collection_flag;
 pub mod commands;
 pub mod database_flags;
+mod deleted_items;
 pub mod erasures;
 pub mod error;
 pub mod export_manifest;

@@ -322,7 +322,7 @@ fn released_layouts_are_unchanged_and_additions_have_a_new_format() {
 #[test]
 fn a_write_has_the_bytes_of_the_first_release() {
     let shard = ShardId::in_default_collection(Keyspace::Users, 300);
-    let command = UserCommand::DeleteUser { user_id: UserId::new("u").unwrap(), erased_ms: 1 };
+    let command = UserCommand::DeleteUser { user_id: UserId::new("u").unwrap(), erased_ms: 1, max_valid_time_ms: None };
     let request = shard::ShardRequest::WriteUsers { shard, command };
     assert_eq!(*request.encode(), *b"\x21\x00\x00\xac\x02\x06\x07default\x01u\x02");
 }

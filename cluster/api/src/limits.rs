@@ -184,6 +184,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("User", "blocks", Entries(0, MAX_BLOCKS)),
     ("User", "user_id", ReadOnly),
     ("User", "merged", ReadOnly),
+    ("User", "opt_out_periods", ReadOnly),
     ("UserChange", "block", Entries(0, MAX_BLOCKS)),
     ("UserChange", "unblock", Entries(0, MAX_BLOCKS)),
     ("UserChange", "attributes", USER_ATTRIBUTES),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// A user. `GET` returns all fields. `PUT` replaces the attributes, and also the consent and blocks if they are given.
-/// It ignores `events`, `merged_into`, `merged` and `last_erased_ms`.
+/// It ignores `events`, `merged_into`, `merged`, `last_erased_ms` and `opt_out_periods`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({
@@ -51,6 +51,10 @@ pub struct User {
     #[serde(default, deserialize_with = "read_only::number", skip_serializing_if = "Option::is_none")]
     #[schema(read_only)]
     pub last_erased_ms: Option<u64>,
+    /// When the user had opted out of collection, as ISO 8601 intervals. Events of these times are never stored. The
+    /// opt-out that is in force ends with `..`.
+    #[serde(default, deserialize_with = "read_only::texts", skip_serializing_if = "Vec::is_empty")]
+    pub opt_out_periods: Vec<String>,
 }
 
 impl User {
@@ -73,6 +77,7 @@ impl User {
             merged_into: user.merged_into.map(Into::into),
             merged: user.merged.into_iter().map(Into::into).collect(),
             last_erased_ms: user.last_erased_ms.and_then(|erased_ms| u64::try_from(erased_ms).ok()),
+            opt_out_periods: user.opt_out_periods.to_intervals(),
         }
     }
 }

@@ -337,9 +337,12 @@ pub fn user_from_object(object: Map<String, Value>) -> Result<v1::User> {
         merged_into: fields.text("merged_into")?,
         merged: fields.ids("merged")?,
         last_erased_ms: fields.time("last_erased_ms")?,
+        opt_out_periods: fields.ids("opt_out_periods")?,
     };
     fields.take("events");
-    fields.reject_unknown_fields("user_id, attributes, consent, blocks, merged_into, merged, last_erased_ms")?;
+    fields.reject_unknown_fields(
+        "user_id, attributes, consent, blocks, merged_into, merged, last_erased_ms, opt_out_periods",
+    )?;
     Ok(user)
 }
 

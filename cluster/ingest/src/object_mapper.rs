@@ -20,8 +20,8 @@ use serde_json::{Value, json};
 /// The keys of exported items and users that are taken as fields under their own names.
 pub(crate) const ITEM_EXPORT_KEYS: [&str; 7] =
     ["published_ms", "available_from_ms", "expires_ms", "is_taken_down", "taken_down_at", "events", "attributes"];
-pub(crate) const USER_EXPORT_KEYS: [&str; 7] =
-    ["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms"];
+pub(crate) const USER_EXPORT_KEYS: [&str; 8] =
+    ["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms", "opt_out_periods"];
 
 /// What Google's tools write in place of a missing id.
 pub(crate) const NOT_SET: &str = "(not set)";

@@ -32,6 +32,8 @@ pub enum PageContext {
     ServingState { backup_id: u64, page: u64 },
     /// The bytes from `offset` on of the model part with this hash.
     ModelPart { hash: [u8; 32], offset: u64 },
+    /// The hints of erased orders in an export, with the placement keys under which they were computed.
+    ErasedOrders,
 }
 
 impl PageContext {
@@ -56,6 +58,7 @@ impl PageContext {
                 [&[7][..], &backup_id.to_be_bytes(), &page.to_be_bytes()].concat()
             }
             PageContext::ModelPart { hash, offset } => [&[8][..], &hash, &offset.to_be_bytes()].concat(),
+            PageContext::ErasedOrders => vec![9],
         }
     }
 
@@ -68,6 +71,7 @@ impl PageContext {
             PageContext::ErasureListSummary { .. } => "the erasure list".to_owned(),
             PageContext::ServingState { page, .. } => format!("page {page} of the backup's serving state"),
             PageContext::ModelPart { offset, .. } => format!("the page at byte {offset} of a model part"),
+            PageContext::ErasedOrders => "the export's erased orders".to_owned(),
         }
     }
 }

@@ -6,9 +6,11 @@
 pub mod schedule;
 pub mod serving;
 
+use crate::codec::FieldSince36;
 use crate::collection::CollectionState;
 use crate::id::{ClusterId, NodeId, UserId};
 use crate::merge::ErasureMark;
+use crate::opt_out_periods::OptOutPeriods;
 use crate::shard::Slot;
 use crate::user::Consent;
 use schedule::{BackupActivity, BackupActivityChange};
@@ -51,8 +53,13 @@ pub enum ErasureListEntry {
     Erasure { slot: Slot, mark: ErasureMark },
     /// An erasure mark from an imported export. Every user shard stores it.
     ImportedErasure(ErasureMark),
-    /// A user, or one of a user's aliases, with at least one opt-out.
-    OptOut { user_id: UserId, consent: Consent },
+    /// A user, or one of a user's aliases, with at least one opt-out, which may have ended.
+    OptOut {
+        user_id: UserId,
+        consent: Consent,
+        #[serde(with = "FieldSince36::<3>")]
+        periods: OptOutPeriods,
+    },
 }
 
 /// The clusters through whose backups a cluster's data has come, oldest first and ending with the cluster itself.

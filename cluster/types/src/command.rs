@@ -3,14 +3,14 @@
 //! Applying a command must be deterministic, so the proposer puts timestamps and settings into the command.
 
 use crate::backup::{ErasureListEntry, RestoreId};
-use crate::codec::{FieldSince34, FieldSince35, after_namespace};
+use crate::codec::{FieldSince34, FieldSince35, FieldSince36, after_namespace};
 use crate::collection::StorageShare;
 use crate::error::Error;
 use crate::event::{Event, EventOutcome};
 use crate::experiment::{Enrollment, ExperimentId};
 use crate::id::{EventId, ItemId, UserId};
 use crate::import::{ItemUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
-use crate::item::{Item, ItemChange, ItemState};
+use crate::item::{DeletedItem, Item, ItemChange, ItemState};
 use crate::merge::{CopyProgress, ErasureMark, MergeLink, MergeStep};
 use crate::order_owner::OrderHint;
 use crate::purge::ReceiptId;
@@ -58,6 +58,9 @@ pub enum UserCommand {
         #[serde(with = "after_namespace")]
         user_id: UserId,
         consent: Consent,
+        /// See [`UserChange::changed_ms`].
+        #[serde(with = "FieldSince36::<4>")]
+        changed_ms: Option<i64>,
     },
     /// Replaces the block list, creating the user if necessary.
     SetBlocks {
@@ -89,6 +92,10 @@ pub enum UserCommand {
         user_id: UserId,
         /// The time of the erasure by the proposer's clock, in milliseconds since 1970.
         erased_ms: i64,
+        /// An erased event that is dated after this had a wrong clock. The mark then rejects it by its id alone, so
+        /// that it does not also reject what the user does until that date.
+        #[serde(with = "FieldSince36::<4>")]
+        max_valid_time_ms: Option<i64>,
     },
     /// One step of a merge, or of the erasure of an alias.
     Merge {
@@ -191,6 +198,9 @@ pub enum UserCommand {
     ImportErasures {
         #[serde(with = "after_namespace")]
         marks: Vec<ErasureMark>,
+        /// The placement keys of the clusters whose hints of erased orders are imported.
+        #[serde(with = "FieldSince36::<3>")]
+        placement_keys: Vec<[u8; 16]>,
     },
     /// Stores erasures and opt-outs in a shard that is closed for a restore, before the records of the backup arrive.
     RestoreErasureList {
@@ -423,6 +433,9 @@ pub enum ItemCommand {
         import: u32,
         slots: SlotRange,
         is_dry_run: bool,
+        /// See [`LabelRetention::product_attribute`].
+        #[serde(with = "FieldSince36::<5>")]
+        product_attribute: Option<String>,
     },
     /// Marks items as deleted, unless they exist.
     CreateTombstones {
@@ -454,6 +467,8 @@ pub enum ItemCommand {
     ReleaseStubs { item_ids: Vec<ItemId> },
     /// Removes those of the items that only events have created. It leaves no tombstone, so events create them again.
     RemoveStubs { item_ids: Vec<ItemId> },
+    /// Stores the tombstones of an export, except those of items that exist. Since format 36.
+    ImportTombstones { items: Vec<DeletedItem> },
 }
 
 impl ItemCommand {
@@ -463,6 +478,7 @@ impl ItemCommand {
         match self {
             ItemCommand::Idempotent { command, .. } | ItemCommand::IfRevision { command, .. } => command.may_add_data(),
             ItemCommand::Put { .. } | ItemCommand::Import { .. } | ItemCommand::Change { .. } => true,
+            ItemCommand::ImportTombstones { .. } => true,
             ItemCommand::ImportUpdates { updates, .. } => {
                 updates.iter().any(|update| !update.take_down || update.change != ItemChange::default())
             }
@@ -479,6 +495,9 @@ pub struct LabelRetention {
     pub deleted_ms: i64,
     /// The attributes that must not be kept, because they name a user.
     pub dropped_attributes: Vec<String>,
+    /// The attribute that names the item's product. The tombstone keeps its value, however many labels there are.
+    #[serde(with = "FieldSince36::<3>")]
+    pub product_attribute: Option<String>,
 }
 
 /// The result of applying an [`ItemCommand`].

@@ -5,6 +5,7 @@ use crate::error::{Error, Result};
 use crate::event::{validate_attributes_with_limit, validate_total_size};
 use crate::id::ItemId;
 use crate::limits;
+use crate::product::ProductName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -176,6 +177,18 @@ impl ItemState {
     pub fn new(item: Item, is_taken_down: bool) -> ItemState {
         ItemState { item, is_taken_down, events: 0, taken_down_ms: None }
     }
+}
+
+/// The tombstone of an item, as an export carries it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedItem {
+    pub item_id: ItemId,
+    /// Whether the item was taken down. The take-down applies again if the item is recreated.
+    pub is_taken_down: bool,
+    /// Whether the item was deleted by undoing an import, so that any later import may create it again.
+    pub is_undone_import: bool,
+    /// The product of which the item was a variant.
+    pub product: Option<ProductName>,
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`id`] | external ids (user, item, event) and internal ids (node, replica, cluster) |
 //! | [`event`], [`user`], [`item`] | the data that clients store |
+//! | [`opt_out_periods`] | the times at which a person had opted out of collection |
 //! | [`product`] | products, whose variants are items |
 //! | [`variant_fit`] | how well a variant fits a page, a cart or a customer |
 //! | [`event_source`] | the mark of the events that browsers have sent |
@@ -107,6 +108,7 @@ pub mod merge;
 pub mod metadata;
 pub mod model_import;
 pub mod model_updates;
+pub mod opt_out_periods;
 pub mod order_line;
 pub mod order_owner;
 pub mod packed_impressions;

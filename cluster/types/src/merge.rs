@@ -86,7 +86,8 @@ impl MergeStep {
 pub struct MergeCounts {
     /// Events that were moved to the account.
     pub events: u64,
-    /// Events that were dropped, because the account has opted out of collection or was erased after they happened.
+    /// Events that were dropped, because the account has opted out of collection, had done so when they happened,
+    /// or was erased after they happened.
     pub not_collected: u64,
     /// Attributes that were dropped, because the account would have had too many.
     pub attributes_dropped: u64,

@@ -6,6 +6,7 @@ use crate::id::{EventId, UserId};
 use crate::order_line::{ORDER_SESSION_KEY, ORDERED_MS_KEY, OrderSource};
 use crate::shard::Slot;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The first format that has the directory of orders.
 pub const ORDER_OWNERS_FORMAT: u8 = 35;
@@ -104,6 +105,15 @@ pub struct OrderHint {
     pub location: OrderLocation,
     /// See [`NamedOrder::is_report`].
     pub is_report: bool,
+}
+
+/// A page of the directory, as an export carries it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderHintPage {
+    pub hints: Vec<OrderHint>,
+    /// The placement keys under which the keys of these hints may have been computed. A key contains only a hash of the
+    /// order's name, so it cannot be converted, and the importing cluster searches under each of these as well.
+    pub placement_keys: BTreeSet<[u8; 16]>,
 }
 
 /// Asks what a holder has of an order.

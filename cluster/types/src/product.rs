@@ -33,6 +33,35 @@ pub fn product_id(item: &Item, attribute: &str) -> Option<ItemId> {
     product_id_for_value(item.attributes.get(attribute)?)
 }
 
+/// The product of a deleted variant. Its tombstone keeps this, so that a block or a dislike of the variant goes on
+/// hiding the other variants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProductName {
+    /// The attribute that named products when the variant was deleted.
+    pub attribute: String,
+    /// The variant's value of that attribute, as far as it counts for a product's id.
+    pub value: String,
+}
+
+impl ProductName {
+    /// Returns `None` for an empty value, which names no product.
+    pub fn new(attribute: &str, value: &str) -> Option<ProductName> {
+        let value = &value[..value.floor_char_boundary(MAX_ID_BYTES)];
+        (!value.is_empty()).then(|| ProductName { attribute: attribute.to_owned(), value: value.to_owned() })
+    }
+
+    /// Returns the product of `item` under `attribute`, if there is such an attribute and the item has a value for it.
+    pub fn of_item(item: &Item, attribute: Option<&str>) -> Option<ProductName> {
+        let attribute = attribute?;
+        ProductName::new(attribute, item.attributes.get(attribute)?)
+    }
+
+    /// Returns the product's id, or `None` if products are named by another attribute.
+    pub fn product_id(&self, attribute: &str) -> Option<ItemId> {
+        product_id_for_value(&self.value).filter(|_| self.attribute == attribute)
+    }
+}
+
 impl CollectionState {
     /// Returns the attribute by which model `version` grouped items into products when it was trained.
     pub fn trained_product_attribute(&self, version: u64) -> Option<&str> {

@@ -1,9 +1,11 @@
 //! Users, with their attributes, consent flags and block lists.
 
+use crate::codec::FieldSince36;
 use crate::error::{Error, Result};
 use crate::event::{validate_attributes_with_limit, validate_total_size};
 use crate::id::{ItemId, UserId};
 use crate::limits;
+use crate::opt_out_periods::OptOutPeriods;
 use crate::schema::attribute::TAG_SEPARATOR;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -56,6 +58,9 @@ pub struct User {
     /// For a user who came back after an erasure, the time of that erasure in milliseconds since the Unix epoch. An
     /// import uses it to tell data that is newer than the erasure from data that was erased.
     pub last_erased_ms: Option<i64>,
+    /// When the user had opted out of collection.
+    #[serde(with = "FieldSince36::<9>")]
+    pub opt_out_periods: OptOutPeriods,
 }
 
 impl User {
@@ -93,6 +98,9 @@ pub struct UserChange {
     pub block: Vec<ItemId>,
     /// Items to unblock. An item that is in both lists ends up blocked.
     pub unblock: Vec<ItemId>,
+    /// The time at which `collect` begins or ends an opt-out, in milliseconds since 1970. The gateway sets it.
+    #[serde(with = "FieldSince36::<7>")]
+    pub changed_ms: Option<i64>,
 }
 
 impl UserChange {

@@ -27,6 +27,7 @@ use crate::state::held_lists::HeldLists;
 use crate::state::known_items::{KnownItems, LocalItems};
 use crate::state::list_references::ListReferenceQueue;
 use crate::state::local_products::LocalProducts;
+use crate::state::majority_clock::ClockComparison;
 use crate::state::metadata_age::MetadataConfirmations;
 use crate::state::pauses::PauseDetector;
 use crate::state::public_items::PublicItems;
@@ -120,6 +121,7 @@ struct GatewayInner {
     router: ShardRouter,
     metadata_confirmations: Mutex<MetadataConfirmations>,
     pause_detector: Mutex<PauseDetector>,
+    clock_comparison: Mutex<Option<ClockComparison>>,
     coordinators: Arc<dyn CoordinatorClient>,
     authenticator: Arc<KeyAuthenticator>,
     audit_log: Arc<AuditLog>,
@@ -197,6 +199,7 @@ impl Gateway {
 
             metadata_confirmations: Mutex::default(),
             pause_detector: Mutex::default(),
+            clock_comparison: Mutex::default(),
             served_lists: ServedLists::new(id_generator.next_u64()),
             id_generator,
             data_key,

@@ -6,6 +6,7 @@ pub mod held_lists;
 pub mod known_items;
 pub(crate) mod list_references;
 pub mod local_products;
+pub(crate) mod majority_clock;
 pub(crate) mod metadata_age;
 pub(crate) mod pauses;
 pub(crate) mod public_items;

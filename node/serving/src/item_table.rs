@@ -36,6 +36,7 @@ use docent_shard::items::import::store_rows::scan_store_rows;
 use docent_shard::items::state_machine::{scan_deleted_items, scan_items};
 use docent_shard::{ApplyEffects, InMemoryView, StateView};
 use docent_types::item::ItemState;
+use docent_types::product::ProductName;
 use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, Slot, SlotRange};
 use indexes::TableIndex;
 use layout::TableLayout;
@@ -67,6 +68,8 @@ pub struct ItemTable {
     unliked: RwLock<UnlikedItems>,
     /// The items' products, for each product attribute in use.
     products: RwLock<Vec<TrackedProducts>>,
+    /// The products that the tombstones of variants name.
+    deleted_products: Mutex<BTreeMap<ItemId, ProductName>>,
     received_counts: Mutex<ReceivedCounts>,
     /// The changes of counts that the indexes have not been given yet. This lock is also held from reading counts until
     /// the indexes have them, so that older counts never overwrite newer ones. Lock it before `popularity`.
@@ -112,6 +115,7 @@ impl ItemTable {
             search_cache: SearchCache::new(),
             unliked: RwLock::default(),
             products: RwLock::default(),
+            deleted_products: Mutex::default(),
             received_counts: Mutex::default(),
             unpublished_counts: Mutex::default(),
             indexes: RwLock::default(),
@@ -134,19 +138,26 @@ impl ItemTable {
             self.update_popularity(&state.item.item_id, |popularity| popularity.upsert_item(&state.item, is_visible));
             Ok(ControlFlow::Continue(()))
         })?;
+        scan_deleted_items(view, slots, &mut |deleted| {
+            removed_ids.remove(&deleted.item_id);
+            self.remove_item(&deleted.item_id, ItemStatus::Deleted, deleted.product.as_ref());
+        })?;
         for id in &removed_ids {
-            let mut availability = self.availability.lock();
-            availability.remove_item(id);
-            self.set_status(id, ItemStatus::Unknown);
-            self.filter_evaluator.facets_mut().remove(id);
-            self.remove_from_products(id);
+            self.remove_item(id, ItemStatus::Unknown, None);
         }
-        scan_deleted_items(view, slots, &mut |id| self.set_status(&id, ItemStatus::Deleted))?;
         self.review_stubs(&mut self.availability.lock());
 
         let item_numbers = self.filter_evaluator.items_in_slots(slots.into(), self.hasher);
         self.filter_evaluator.facets_mut().remove_store_rows(&item_numbers);
         scan_store_rows(view, slots, &mut |row| self.filter_evaluator.facets_mut().set_store_row(&row))
+    }
+
+    fn remove_item(&self, id: &ItemId, status: ItemStatus, product: Option<&ProductName>) {
+        let mut availability = self.availability.lock();
+        availability.remove_item(id);
+        self.set_status(id, status);
+        self.filter_evaluator.facets_mut().remove(id);
+        self.remove_from_products(id, product);
     }
 
     /// Returns the ids in `slots` of which the table has an item or a tombstone.
@@ -325,10 +336,12 @@ impl ItemTable {
         }
 
         // A later effect of the same batch may have added a deleted item again, in which case it keeps its facets.
-        for id in effects.iter().flat_map(|effect| &effect.items_deleted) {
-            if matches!(self.popularity().status(id), ItemStatus::Deleted | ItemStatus::Unknown) {
-                self.filter_evaluator.facets_mut().remove(id);
-                self.remove_from_products(id);
+        for effect in effects {
+            for id in &effect.items_deleted {
+                if matches!(self.popularity().status(id), ItemStatus::Deleted | ItemStatus::Unknown) {
+                    self.filter_evaluator.facets_mut().remove(id);
+                    self.remove_from_products(id, effect.deleted_products.get(id));
+                }
             }
         }
 

@@ -33,8 +33,10 @@ pub use users::state_machine::UserShard;
 use bytes::Bytes;
 use docent_types::command::RestoreOutcome;
 use docent_types::item::{Item, ItemState};
+use docent_types::product::ProductName;
 use docent_types::store_row::StoreRow;
 use docent_types::{ItemId, UserId};
+use std::collections::BTreeMap;
 
 /// The changes made by one command, for caches and indexes outside the state machine. Valid once the batch is
 /// committed.
@@ -69,6 +71,8 @@ pub struct ApplyEffects {
     pub stubs_released: Vec<ItemId>,
     /// The [labels](items::deleted_labels) of those deleted items that keep any.
     pub deleted_labels: Vec<Item>,
+    /// The products of those deleted items that were variants.
+    pub deleted_products: BTreeMap<ItemId, ProductName>,
     /// True if a restore has just completed. Everything derived from the state must then be rebuilt.
     pub is_restored: bool,
     /// True for a split command, after which the shard may be in another phase.

@@ -12,13 +12,15 @@ use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
 use docent_shard::StateView;
 use docent_shard::items::import::store_rows::scan_store_rows;
-use docent_shard::items::state_machine::scan_items;
+use docent_shard::items::state_machine::{scan_deleted_items, scan_items};
 use docent_shard::reads::export::{ExportCursor, export_events, scan_users};
 use docent_shard::users::erasure::imported_marks;
+use docent_shard::users::order_owners::{imported_placement_keys, slot_hints};
 use docent_shard::users::recommendation_store::users_with_recommendations;
 use docent_types::backup::ErasureListEntry;
 use docent_types::item::ItemState;
 use docent_types::merge::ErasureMark;
+use docent_types::order_owner::OrderHintPage;
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::Schema;
 use docent_types::{Keyspace, Result, Slot, SlotRange, UserId, codec};
@@ -38,6 +40,8 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 const ITEMS_PER_PAGE: usize = 512;
 /// The number of erasure marks in one page. A mark has at most 4 KiB.
 const ERASURE_MARKS_PER_PAGE: usize = 200;
+/// The number of hints of orders in one page.
+const ORDER_HINTS_PER_PAGE: usize = 2_000;
 /// A scan that finds nothing sends an empty page after this many slots, so that its reader does not time out.
 const MAX_SLOTS_WITHOUT_PAGE: u16 = 16;
 
@@ -94,6 +98,8 @@ impl ExportService {
                 Ok(stored_recommendation_pages(view, replica.slots, users, schema, since_ms))
             }
             ExportKind::StoreRows => Ok(store_row_pages(view, replica.slots)),
+            ExportKind::OrderHints => order_hint_pages(view, replica.slots),
+            ExportKind::DeletedItems => Ok(deleted_item_pages(view, replica.slots)),
             ExportKind::UserIds => Ok(user_id_pages(view, replica.slots)),
             ExportKind::Users => {
                 let (_, users) = self.replicas.user_replica(request.shard)?;
@@ -234,6 +240,29 @@ fn store_row_pages(view: Arc<dyn StateView>, slots: SlotRange) -> ChunkStream {
         scan_store_rows(&*view, slot, &mut |row| rows.push(row))?;
         Ok(rows.chunks(ITEMS_PER_PAGE).map(|page| ExportPage::StoreRows(page.to_vec())).collect())
     })
+}
+
+fn deleted_item_pages(view: Arc<dyn StateView>, slots: SlotRange) -> ChunkStream {
+    slot_pages(slots, move |slot| {
+        let mut items = Vec::new();
+        scan_deleted_items(&*view, slot, &mut |item| items.push(item))?;
+        if items.is_empty() && slot.first.is_multiple_of(MAX_SLOTS_WITHOUT_PAGE) {
+            return Ok(vec![ExportPage::DeletedItems(items)]);
+        }
+        Ok(items.chunks(ITEMS_PER_PAGE).map(|page| ExportPage::DeletedItems(page.to_vec())).collect())
+    })
+}
+
+fn order_hint_pages(view: Arc<dyn StateView>, slots: SlotRange) -> Result<ChunkStream> {
+    let placement_keys = imported_placement_keys(&*view)?;
+    Ok(slot_pages(slots, move |slot| {
+        let mut pages = Vec::new();
+        for hints in slot_hints(&*view, Slot(slot.first))?.chunks(ORDER_HINTS_PER_PAGE) {
+            let page = OrderHintPage { hints: hints.to_vec(), placement_keys: placement_keys.clone() };
+            pages.push(ExportPage::OrderHints(page));
+        }
+        Ok(pages)
+    }))
 }
 
 fn user_id_pages(view: Arc<dyn StateView>, slots: SlotRange) -> ChunkStream {

@@ -47,7 +47,7 @@ use docent_shard::layout::event_view::{AppendView, UserCommandView};
 use docent_shard::layout::record::try_decode;
 use docent_shard::lifecycle::split::SplitPhase;
 use docent_shard::users::erasure_list::FilteredChunk;
-use docent_shard::users::order_owners::search_orders;
+use docent_shard::users::order_owners::{imported_placement_keys, search_orders};
 use docent_shard::users::purge::read_receipt;
 use docent_types::backup::{BackupRecords, RestoreId};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
@@ -238,9 +238,14 @@ impl ShardService {
             }
             ShardRequest::SearchOrders { shard, keys } => {
                 let (replica, _) = self.replicas.user_replica(shard)?;
-                let read =
-                    read_blocking_at_leader(&replica, self.threads, deadline, move |view| search_orders(view, &keys));
-                Ok(ShardResponse::OrderMatches(read.await?))
+                let read = read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
+                    Ok((search_orders(view, &keys)?, Vec::from_iter(imported_placement_keys(view)?)))
+                });
+                let (matches, placement_keys) = read.await?;
+                if placement_keys.is_empty() {
+                    return Ok(ShardResponse::OrderMatches(matches));
+                }
+                Ok(ShardResponse::OrderMatchesWithImports { matches, placement_keys })
             }
             ShardRequest::ReadOrders { shard, reads } => {
                 let (replica, users) = self.replicas.user_replica(shard)?;

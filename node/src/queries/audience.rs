@@ -56,7 +56,7 @@ impl AudienceReader<'_> {
         let mut item_ids = BTreeSet::new();
         if let Some(attribute) = &self.user_queries.schema().product_attribute {
             let directory = self.user_queries.collection.product_directories.wait_for(attribute, deadline).await?;
-            item_ids.extend(directory.variant_ids(&directory.product_id(&item_id)));
+            item_ids.extend(directory.all_variant_ids(&directory.product_id(&item_id)));
         }
         item_ids.insert(item_id);
         Ok(item_ids)

@@ -2,7 +2,9 @@
 
 use super::absent_if_empty;
 use crate::v1;
-use docent_types::item::{Item, ItemState};
+use docent_types::event::validate_name;
+use docent_types::item::{DeletedItem, Item, ItemState};
+use docent_types::product::ProductName;
 use docent_types::store_row::{STORE_CODE, StoreRow};
 use docent_types::{Error, ItemId};
 
@@ -21,6 +23,37 @@ impl From<Item> for v1::Item {
             taken_down_ms: None,
             events: 0,
         }
+    }
+}
+
+impl From<DeletedItem> for v1::DeletedItem {
+    fn from(item: DeletedItem) -> v1::DeletedItem {
+        let (product_attribute, product) = item.product.map(|name| (name.attribute, name.value)).unwrap_or_default();
+        v1::DeletedItem {
+            item_id: item.item_id.into(),
+            is_taken_down: item.is_taken_down,
+            is_undone_import: item.is_undone_import,
+            product_attribute,
+            product,
+        }
+    }
+}
+
+impl TryFrom<v1::DeletedItem> for DeletedItem {
+    type Error = Error;
+
+    /// Checks the id, and the name of the product's attribute.
+    fn try_from(item: v1::DeletedItem) -> Result<DeletedItem, Error> {
+        let product = ProductName::new(&item.product_attribute, &item.product);
+        if product.is_some() {
+            validate_name("product_attribute", &item.product_attribute)?;
+        }
+        Ok(DeletedItem {
+            item_id: ItemId::new(item.item_id)?,
+            is_taken_down: item.is_taken_down,
+            is_undone_import: item.is_undone_import,
+            product,
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use super::{absent_if_empty, parse_item_ids};
 use crate::v1;
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
 use docent_types::merge::ErasureMark;
+use docent_types::opt_out_periods::OptOutPeriods;
 use docent_types::user::{Consent, User, UserChange, UserProfile};
 use docent_types::user_export::{UserExportPage, UserRecords};
 use docent_types::user_vector::UserVectorRow;
@@ -50,6 +51,7 @@ impl From<User> for v1::User {
             merged_into: user.merged_into.map(String::from).unwrap_or_default(),
             merged: user.merged.into_iter().map(String::from).collect(),
             last_erased_ms: user.last_erased_ms,
+            opt_out_periods: user.opt_out_periods.to_intervals(),
         }
     }
 }
@@ -121,6 +123,7 @@ impl TryFrom<v1::ChangeUserRequest> for UserChange {
             train: request.train,
             block: parse_item_ids("block", request.block)?,
             unblock: parse_item_ids("unblock", request.unblock)?,
+            changed_ms: None,
         })
     }
 }
@@ -139,6 +142,7 @@ impl TryFrom<v1::User> for User {
             merged_into: absent_if_empty(user.merged_into).map(UserId::new).transpose()?,
             merged: user.merged.into_iter().map(UserId::new).collect::<Result<_, _>>()?,
             last_erased_ms: user.last_erased_ms,
+            opt_out_periods: OptOutPeriods::from_intervals(&user.opt_out_periods)?,
         })
     }
 }
@@ -198,6 +202,7 @@ mod tests {
             merged_into: Some(UserId::new("account").unwrap()),
             merged: vec![UserId::new("visitor").unwrap()],
             last_erased_ms: Some(9),
+            opt_out_periods: OptOutPeriods::from_intervals(&["2026-05-01T10:00:00.25Z/..".to_owned()]).unwrap(),
         };
         assert_eq!(User::try_from(v1::User::from(user.clone())).unwrap(), user);
         let profile = UserProfile { user_id: user.user_id, attributes: user.attributes };

@@ -2,7 +2,7 @@
 
 use super::fingerprints::Fingerprints;
 use super::shard::ShardHits;
-use docent_types::codec::FieldSince35;
+use docent_types::codec::{FieldSince35, FieldSince36};
 use docent_types::collection::CollectionState;
 use docent_types::item::ItemState;
 use docent_types::product::{VariantHit, best_variants};
@@ -57,6 +57,9 @@ pub struct ProductBucket {
     pub index: u16,
     /// The id of each variant with that of its product, in no particular order.
     pub variants: Vec<(ItemId, ItemId)>,
+    /// The same for the variants that are deleted.
+    #[serde(with = "FieldSince36::<3>")]
+    pub deleted_variants: Vec<(ItemId, ItemId)>,
 }
 
 /// A position among the items of a training snapshot.

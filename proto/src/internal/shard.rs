@@ -19,11 +19,11 @@ use docent_types::experiment::results::ExperimentCounts;
 use docent_types::experiment::traffic::TrafficSample;
 use docent_types::experiment::{CountRequest, EarlierOutcome, EnrollmentStatus, ExperimentId};
 use docent_types::history_items::{HistoryItems, HistorySelector};
-use docent_types::item::ItemState;
+use docent_types::item::{DeletedItem, ItemState};
 use docent_types::listing::{ListPosition, PageBudget, PrefixPage, ShardPage, TitlePage, TitleRank, UserEventSample};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
-use docent_types::order_owner::{HeldOrder, OrderHint, OrderKey, OrderRead};
+use docent_types::order_owner::{HeldOrder, OrderHint, OrderHintPage, OrderKey, OrderRead};
 use docent_types::product::VariantRank;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
 use docent_types::query::{EventSignal, FeatureContribution, HidingEvent, ScoredItem, WindowScore};
@@ -591,6 +591,11 @@ pub enum ShardResponse {
     HeldOrders(Vec<HeldOrder>),
     /// Reply to `SampleTrainingOrders`, with the item fingerprints of each order of each customer.
     TrainingOrders(Vec<Vec<Vec<u64>>>),
+    /// Reply to `SearchOrders` by a shard that also has hints under these placement keys. Since format 36.
+    OrderMatchesWithImports {
+        matches: BTreeMap<OrderKey, Vec<OrderHint>>,
+        placement_keys: Vec<[u8; 16]>,
+    },
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.
@@ -805,6 +810,10 @@ pub enum ExportKind {
     StoredRecommendations { since_ms: i64 },
     /// The attributes of an item shard's items in each store. Since format 34.
     StoreRows,
+    /// A user shard's part of the directory of orders. Since format 36.
+    OrderHints,
+    /// The tombstones of an item shard. Since format 36.
+    DeletedItems,
 }
 
 /// A page of an export, at most 1 MiB of payload.
@@ -834,6 +843,8 @@ pub enum ExportPage {
     /// Stored recommendations of one user, newest first. There may be none.
     StoredRecommendations(UserId, Vec<RecommendationWithEvents>),
     StoreRows(Vec<StoreRow>),
+    OrderHints(OrderHintPage),
+    DeletedItems(Vec<DeletedItem>),
 }
 
 /// A basket or an anonymous session, to be folded into a query for a model version.
@@ -885,7 +896,7 @@ mod tests {
     #[test]
     fn a_command_extracted_from_its_request_equals_its_own_encoding() {
         let user_id = UserId::new("ada").unwrap();
-        let command = UserCommand::SetConsent { user_id, consent: Consent::default() };
+        let command = UserCommand::SetConsent { user_id, consent: Consent::default(), changed_ms: None };
         let request = ShardRequest::WriteUsers {
             shard: ShardId::in_default_collection(Keyspace::Users, 300),
             command: command.clone(),

@@ -7,6 +7,7 @@ mod stored_recommendations;
 
 pub use record_writer::NestedFormat;
 
+use crate::deleted_items::DeletedItemLine;
 use crate::erasures;
 use crate::error::{CliError, Result};
 use crate::export_manifest::ExportManifest;
@@ -37,6 +38,10 @@ pub const EVENTS_TABLE: &str = "events";
 pub const STORES_FILE: &str = "stores.jsonl";
 /// The marks of erased users in a full export.
 pub const ERASURES_FILE: &str = "erasures.jsonl";
+/// The encrypted hints of erased users' orders in a full export.
+pub const ERASED_ORDERS_FILE: &str = "erased_orders.txt";
+/// The tombstones of items in a full export.
+pub const DELETED_ITEMS_FILE: &str = "deleted_items.jsonl";
 /// The schema's file name in an export directory.
 pub const SCHEMA_FILE: &str = "schema.toml";
 /// The scenarios in a full export.
@@ -157,7 +162,11 @@ struct ExportSource<'a> {
 
 impl ExportSource<'_> {
     fn request(self) -> v1::ExportRequest {
-        v1::ExportRequest { snapshot: self.snapshot.cloned(), pseudonymous: self.is_pseudonymous, store_rows: false }
+        v1::ExportRequest {
+            snapshot: self.snapshot.cloned(),
+            pseudonymous: self.is_pseudonymous,
+            ..v1::ExportRequest::default()
+        }
     }
 }
 
@@ -253,7 +262,7 @@ fn create_export_folder(dir: &Location) -> Result<()> {
     })
 }
 
-/// Writes the files of events, items, stores, erasures and users.
+/// Writes the files of events, items, stores, deleted items, erasures, erased orders and users.
 ///
 /// Items come after events, so that every item that an event refers to is included. Users come last, because `import
 /// all` rejects a directory without them. An interrupted export therefore cannot be mistaken for a complete one.
@@ -267,8 +276,14 @@ async fn export_data_files(source: ExportSource<'_>, dir: &Location, format: Nes
     let stores = dir.join(STORES_FILE);
     write_file(Some(&stores), async |target| export_stores(source, target).await).await?;
 
+    let deleted_items = dir.join(DELETED_ITEMS_FILE);
+    write_file(Some(&deleted_items), async |target| export_deleted_items(source, target).await).await?;
+
     let erasures = dir.join(ERASURES_FILE);
     write_file(Some(&erasures), async |target| export_erasure_marks(source, target).await).await?;
+
+    let erased_orders = dir.join(ERASED_ORDERS_FILE);
+    write_file(Some(&erased_orders), async |target| export_erased_orders(source, target).await).await?;
 
     let users = dir.join(&format.file_name(USERS_TABLE));
     write_file(Some(&users), async |target| export_users(source, format, target).await).await
@@ -329,6 +344,23 @@ async fn export_erasure_marks(source: ExportSource<'_>, target: &mut OutputFile)
     let stream = source.cluster.call_idempotent(GrpcClient::export_erasures, source.request()).await?;
     let writer = RecordWriter::lines(target, |out, mark| writeln!(out, "{}", erasures::format_line(mark)));
     write_pages(stream, writer, |page: v1::ErasurePage| Ok(page.erasures)).await
+}
+
+async fn export_erased_orders(source: ExportSource<'_>, target: &mut OutputFile) -> Result<WrittenCount> {
+    let request = v1::ExportRequest { erased_orders: true, ..source.request() };
+    let stream = source.cluster.call_idempotent(GrpcClient::export_erasures, request).await?;
+    let writer = RecordWriter::lines(target, |out, line: &String| writeln!(out, "{line}"));
+    write_pages(stream, writer, |page: v1::ErasurePage| {
+        Ok(page.erased_orders.iter().map(|sealed| erasures::format_order_line(sealed)).collect())
+    })
+    .await
+}
+
+async fn export_deleted_items(source: ExportSource<'_>, target: &mut OutputFile) -> Result<WrittenCount> {
+    let request = v1::ExportRequest { deleted_items: true, ..source.request() };
+    let stream = source.cluster.call_idempotent(GrpcClient::export_items, request).await?;
+    let writer = RecordWriter::lines(target, |out, line: &DeletedItemLine| write_line(out, line));
+    write_pages(stream, writer, |page: v1::ItemPage| Ok(page.deleted_items.into_iter().map(Into::into).collect())).await
 }
 
 async fn export_users(source: ExportSource<'_>, format: NestedFormat, target: &mut OutputFile) -> Result<WrittenCount> {

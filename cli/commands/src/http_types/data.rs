@@ -63,5 +63,6 @@ pub fn user(user: &v1::User, types: &AttributeTypes) -> User {
         merged_into: non_empty(&user.merged_into),
         merged: user.merged.clone(),
         last_erased_ms: user.last_erased_ms.and_then(|erased_ms| u64::try_from(erased_ms).ok()),
+        opt_out_periods: user.opt_out_periods.clone(),
     }
 }

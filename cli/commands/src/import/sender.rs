@@ -221,7 +221,7 @@ impl BatchSender<v1::Item> for ImportTarget<'_> {
                 return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
             }
             let restore_deleted = self.restore_deleted;
-            let request = v1::ImportItemsRequest { items: batch.to_vec(), restore_deleted };
+            let request = v1::ImportItemsRequest { items: batch.to_vec(), restore_deleted, deleted_items: Vec::new() };
             let response = self.cluster.call_idempotent_at(node, GrpcClient::import_items, request).await;
             let ids: Vec<&String> = batch.iter().map(|item| &item.item_id).collect();
             to_entity_batch_result(response.map(|response| response.left_out), "items", &ids)

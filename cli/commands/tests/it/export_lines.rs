@@ -49,6 +49,7 @@ proptest! {
         let last_erased_ms = train.then_some(7);
         let sent = v1::User {
             user_id: "u".to_owned(), attributes, consent, blocks, events: 0, merged_into, merged, last_erased_ms,
+            opt_out_periods: Vec::from_iter(collect.then(|| "2026-05-01T10:00:00Z/2026-05-02T10:00:00Z".to_owned())),
         };
         let line = serde_json::to_string(&http_types::user(&sent, &Default::default())).unwrap();
         let api_user: docent_api::users::User = serde_json::from_str(&line).unwrap();

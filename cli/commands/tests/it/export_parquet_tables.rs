@@ -76,6 +76,7 @@ fn users_are_imported_as_they_were_exported() {
         blocks: vec!["lamp".into(), "7".into()],
         merged: vec!["visitor".into()],
         last_erased_ms: Some(5),
+        opt_out_periods: vec!["2026-05-01T10:00:00Z/2026-05-02T10:00:00Z".into()],
         ..plain.clone()
     };
     let users = [full, User { merged_into: "bob".into(), ..plain.clone() }, plain];

@@ -84,7 +84,7 @@ USERS = EntityFormat(
     PUT_USERS_ROUTE,
     "user_id",
     {"user_id": to_id, "attributes": to_json_object},
-    ("consent", "blocks", "events", "merged_into", "merged", "last_erased_ms"),
+    ("consent", "blocks", "events", "merged_into", "merged", "last_erased_ms", "opt_out_periods"),
 )
 
 

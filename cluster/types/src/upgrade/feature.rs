@@ -11,8 +11,12 @@ pub enum Feature {
     ReportedGoal,
     /// A user's record keeps the periods in which they had opted out of collection.
     OptOutPeriods,
-    /// A deleted variant keeps the name of its product.
+    /// A deleted variant keeps the name of its product, and exports carry the tombstones of items.
     DeletedVariantProducts,
+    /// Exports carry the hints of erased orders, and a shard stores the placement keys of imported hints.
+    ErasedOrderExports,
+    /// An erasure rejects the events that were dated in the future by their ids, and not by their times.
+    FutureEventErasures,
     /// A command names the state that it acts on, and the coordinators reject it if that has changed.
     ActionPreconditions,
     /// A rollback keeps the versions of schedules from going live.
@@ -29,6 +33,8 @@ impl Feature {
             | Feature::ReportedGoal
             | Feature::OptOutPeriods
             | Feature::DeletedVariantProducts
+            | Feature::ErasedOrderExports
+            | Feature::FutureEventErasures
             | Feature::ActionPreconditions
             | Feature::LastingRollbacks
             | Feature::MachineNames => 36,

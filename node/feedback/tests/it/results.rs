@@ -129,7 +129,7 @@ fn neither_expiry_nor_erasure_changes_the_results_even_if_it_is_repeated() {
         progress: progress.clone(),
         empty_users: Vec::new(),
     });
-    let erasure = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 100 };
+    let erasure = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 100, max_valid_time_ms: None };
     for (step, deletion) in (1u64..).zip(expiries.chain([erasure])) {
         let command = with_counter(|counter| counter.keep_results(&state, ALL_SLOTS, deletion).unwrap());
         apply_users(&mut state, 2 * step, &[command.clone(), command], 1);
@@ -172,6 +172,6 @@ fn withdrawing_consent_leaves_past_results_unchanged() {
     let mut state = state_with(history());
     let expected = read(&state);
     let consent = Consent { collect: false, recommend: false, train: false };
-    apply_users(&mut state, 2, &[UserCommand::SetConsent { user_id: user_id(0), consent }], 1);
+    apply_users(&mut state, 2, &[UserCommand::SetConsent { user_id: user_id(0), consent, changed_ms: None }], 1);
     assert_eq!(read(&state), expected);
 }

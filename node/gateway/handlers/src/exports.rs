@@ -12,17 +12,20 @@ use docent_gateway::data::recommendation_store::RecommendationStore;
 use docent_gateway::data::snapshot::{SnapshotAccess, UserSnapshot};
 use docent_gateway::gateway::metadata::check_version_is_loaded;
 use docent_proto::internal::shard::{ExportKind, ExportPage, SnapshotStep};
+use docent_security::backup_key::PageContext;
 use docent_security::pseudonym::IdKind;
 use docent_types::event::Event;
-use docent_types::item::{Item, ItemState};
+use docent_types::item::{DeletedItem, Item, ItemState};
 use docent_types::merge::ErasureMark;
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::store_row::StoreRow;
+use docent_types::upgrade::Feature;
 use docent_types::user::User;
-use docent_types::{Keyspace, Result, UserId};
+use docent_types::{Keyspace, Result, UserId, codec};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use personal_data::{PersonalPage, without_identifiers};
+use std::collections::BTreeSet;
 
 /// A page of user or item vectors from one model version.
 #[derive(Clone, Debug, PartialEq)]
@@ -115,6 +118,47 @@ impl<'a> ExportHandlers<'a> {
         })
     }
 
+    /// Streams the hints of the orders that erased users have had, which keep such an order from returning as a guest's.
+    /// The pages are sealed under the data key, because they contain placement keys. A page without any hint is `None`.
+    /// There are no pages until an upgrade is finalized.
+    ///
+    /// # Errors
+    /// The same as [`ExportHandlers::export_events`].
+    pub fn export_erased_orders(
+        self,
+        read_point: ExportReadPoint,
+    ) -> BoxFuture<'a, Result<PageStream<Option<Vec<u8>>>>> {
+        Box::pin(async move {
+            let mut erased_hashes = BTreeSet::new();
+            let mut mark_pages = self.export_erasures(read_point.clone()).await?;
+            while let Some(marks) = mark_pages.try_next().await? {
+                erased_hashes.extend(marks.iter().map(|mark| mark.user_hash));
+            }
+            // The stream holds one of the permits for exports.
+            drop(mark_pages);
+            if erased_hashes.is_empty() || !self.gateway.newest_metadata().supports(Feature::ErasedOrderExports) {
+                return Ok(futures::stream::empty().boxed());
+            }
+
+            let pages = ShardExporter::new(self.gateway)
+                .export_keyspace(Operation::ExportErasures, Keyspace::Users, ExportKind::OrderHints, read_point)
+                .await?;
+            let own_placement_key = self.gateway.metadata_view()?.hasher().key();
+            let key = self.gateway.backup_key();
+            let sealed_pages = pages.map(move |page| {
+                let ExportPage::OrderHints(mut page) = page? else { return Err(unexpected_page_error()) };
+                // The importing cluster makes the other hints itself, from the events.
+                page.hints.retain(|hint| erased_hashes.contains(&hint.location.holder.hash));
+                if page.hints.is_empty() {
+                    return Ok(None);
+                }
+                page.placement_keys.insert(own_placement_key);
+                key.seal(PageContext::ErasedOrders, &codec::encode(&page)).map(Some)
+            });
+            Ok(sealed_pages.boxed())
+        })
+    }
+
     /// Streams the unexpired stored recommendations, with their events, of all users without an opt-out.
     ///
     /// # Errors
@@ -158,6 +202,28 @@ impl<'a> ExportHandlers<'a> {
                     items.iter_mut().for_each(|state| ids.present_item(&mut state.item));
                     Ok(items)
                 }
+                _ => Err(unexpected_page_error()),
+            });
+            Ok(items.boxed())
+        })
+    }
+
+    /// Streams the tombstones of all deleted items. There are no pages until an upgrade is finalized.
+    ///
+    /// # Errors
+    /// The same as [`ExportHandlers::export_events`].
+    pub fn export_deleted_items(self) -> BoxFuture<'a, Result<PageStream<Vec<DeletedItem>>>> {
+        Box::pin(async move {
+            self.gateway.principal().authorize(Operation::ExportItems)?;
+            if !self.gateway.newest_metadata().supports(Feature::DeletedVariantProducts) {
+                return Ok(futures::stream::empty().boxed());
+            }
+            let kind = ExportKind::DeletedItems;
+            let pages = ShardExporter::new(self.gateway)
+                .export_keyspace(Operation::ExportItems, Keyspace::Items, kind, ExportReadPoint::Latest)
+                .await?;
+            let items = pages.map(|page| match page? {
+                ExportPage::DeletedItems(items) => Ok(items),
                 _ => Err(unexpected_page_error()),
             });
             Ok(items.boxed())

@@ -150,6 +150,7 @@ impl<'a> ImportHandlers<'a> {
                 for (index, update) in updates.iter_mut().enumerate() {
                     ids.identify_imported_user(&mut update.user)
                         .and_then(|()| update.user.validate())
+                        .and_then(|()| update.user.opt_out_periods.validate(self.gateway.event_time_ms()))
                         .map_err(|error| error.with_field_prefix(&format!("updates[{index}]")))?;
                 }
                 let deadline = self.gateway.write_deadline();
@@ -259,7 +260,8 @@ impl<'a> ImportHandlers<'a> {
                 let first = u16::try_from(first_slot).map_err(|_| no_such_slot())?;
                 let shard = view.collection.shard_for_slot(Keyspace::Items, Slot(first)).ok_or_else(no_such_slot)?;
                 let slots = SlotRange { first, end: shard.slots.end };
-                let command = ItemCommand::UndoImport { import, slots, is_dry_run };
+                let product_attribute = ItemAccess::new(self.gateway).product_attribute_for_tombstones();
+                let command = ItemCommand::UndoImport { import, slots, is_dry_run, product_attribute };
                 let deadline = self.gateway.write_deadline();
                 let WrittenItems { position, outcome, holders } =
                     ItemAccess::new(self.gateway).write_items_idempotently(shard.id, command, deadline).await?;

@@ -192,6 +192,7 @@ impl<'a> ItemHandlers<'a> {
         let retention = LabelRetention {
             deleted_ms: self.gateway.clock().now_ms(),
             dropped_attributes: user_attributes.map(|(name, _)| name.clone()).collect(),
+            product_attribute: ItemAccess::new(self.gateway).product_attribute_for_tombstones(),
         };
         ItemCommand::Delete { item_id: item_id.clone(), keep_labels: Some(retention) }
     }

@@ -28,6 +28,7 @@ use docent_gateway::routing::concurrent::try_join_all;
 use docent_gateway::routing::splits::WrittenProposal;
 use docent_placement::hash::user_revision;
 use docent_runtime::Deadline;
+use docent_types::cluster_time::MAX_CLOCK_SKEW_MS;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::limits::{MAX_BATCH_SIZE, MAX_STORED_RECOMMENDATIONS};
@@ -36,6 +37,7 @@ use docent_types::merge::MergeCounts;
 use docent_types::personal_data::PersonalDataDetector;
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::schema::check_attributes;
+use docent_types::upgrade::Feature;
 use docent_types::user::{Consent, User, UserChange, UserProfile, validate_blocks};
 use docent_types::{Error, EventId, ItemId, Keyspace, Result, ShardId, UserId};
 use futures::future::BoxFuture;
@@ -199,7 +201,9 @@ impl<'a> UserHandlers<'a> {
             let erased_ms = RetentionCheck::new(self.gateway).time_for_erasure().await;
             order_directory::register_before_erasure(self.gateway, &user_id, self.gateway.write_deadline()).await;
             let shards = ClusterUserShards::new(self.gateway, self.gateway.write_deadline());
-            let was_stored = protocol::erase_person(&shards, &user_id, erased_ms).await?;
+            let spares_future = self.gateway.newest_metadata().supports(Feature::FutureEventErasures);
+            let max_valid_time_ms = spares_future.then(|| erased_ms.saturating_add_unsigned(MAX_CLOCK_SKEW_MS));
+            let was_stored = protocol::erase_person(&shards, &user_id, erased_ms, max_valid_time_ms).await?;
             let receipt_id = PurgeAccess::new(self.gateway).issue_receipt(&user_id).await?.to_string();
             Ok(DeleteUserResponse { receipt_id, was_stored })
         };
@@ -212,8 +216,12 @@ impl<'a> UserHandlers<'a> {
     /// Any error from the shard.
     pub fn set_consent(self, user_id: UserId, consent: Consent) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let set = |target: &UserId| Ok(UserCommand::SetConsent { user_id: target.clone(), consent });
-            let work = async { self.write_person(&self.gateway.identify_user(&user_id)?, &set).await };
+            let work = async {
+                let changed_ms = self.time_of_consent_change().await;
+                let set =
+                    |target: &UserId| Ok(UserCommand::SetConsent { user_id: target.clone(), consent, changed_ms });
+                self.write_person(&self.gateway.identify_user(&user_id)?, &set).await
+            };
             self.gateway.admit(Operation::SetConsent, work).await
         })
     }
@@ -247,12 +255,26 @@ impl<'a> UserHandlers<'a> {
                     &self.gateway.current_schema().attributes.users,
                     assigned_attributes(&change.attributes),
                 )?;
+                let change = self.with_time_of_consent_change(&change).await;
                 let apply =
                     |target: &UserId| Ok(UserCommand::Change { user_id: target.clone(), change: change.clone() });
                 self.write_person(&self.gateway.identify_user(&user_id)?, &apply).await
             };
             self.gateway.admit_user_change(Operation::ChangeUser, &change, work).await
         })
+    }
+
+    /// Returns the time at which an opt-out of collection begins or ends now, or `None` if shards record no periods yet.
+    async fn time_of_consent_change(self) -> Option<i64> {
+        if !self.gateway.newest_metadata().supports(Feature::OptOutPeriods) {
+            return None;
+        }
+        Some(RetentionCheck::new(self.gateway).time_for_erasure().await)
+    }
+
+    async fn with_time_of_consent_change(self, change: &UserChange) -> UserChange {
+        let changed_ms = if change.collect.is_some() { self.time_of_consent_change().await } else { None };
+        UserChange { changed_ms, ..change.clone() }
     }
 
     /// Checks the permission to set consent, if `change` does that.

@@ -9,6 +9,7 @@ use docent_runtime::entropy;
 use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::erasure_list::{ErasureListHeader, ErasureListPart, ErasureListSummary, hash_page};
 use docent_types::backup::{ErasureListEntry, UNFINISHED_RESTORE_FIELD};
+use docent_types::user::Consent;
 use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, codec};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -65,7 +66,9 @@ impl ErasureListBuilder {
     fn count_entry(&mut self, entry: &ErasureListEntry) -> usize {
         match entry {
             ErasureListEntry::Erasure { .. } | ErasureListEntry::ImportedErasure(_) => self.summary.erasures += 1,
-            ErasureListEntry::OptOut { .. } => self.summary.opt_outs += 1,
+            ErasureListEntry::OptOut { consent, .. } => {
+                self.summary.opt_outs += u64::from(*consent != Consent::default())
+            }
         }
         let encoded = codec::encode(entry);
         self.entries_hasher.update(&encoded);

@@ -128,7 +128,7 @@ pub enum IngestOutcome {
     Accepted,
     /// An event with the same id was already stored.
     Duplicate,
-    /// The user's `collect` consent is off.
+    /// The user's `collect` consent is off, or was when the event happened.
     NotCollected,
     /// The event predates the erasure of its user.
     Erased,

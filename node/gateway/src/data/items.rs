@@ -18,6 +18,7 @@ use docent_proto::internal::shard::{
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, ItemOutcome};
 use docent_types::item::ItemState;
+use docent_types::upgrade::Feature;
 use docent_types::{Error, ErrorKind, ItemId, LogPosition, NodeId, Result, ShardId};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +58,14 @@ impl<'a> ItemAccess<'a> {
     /// Creates the handlers, which run with the permissions of the client that `gateway` was authenticated for.
     pub fn new(gateway: &'a Gateway) -> Self {
         Self { gateway, store_code: None }
+    }
+
+    /// Returns the attribute whose value the tombstone of a deleted variant is to keep.
+    pub fn product_attribute_for_tombstones(self) -> Option<String> {
+        if !self.gateway.newest_metadata().supports(Feature::DeletedVariantProducts) {
+            return None;
+        }
+        self.gateway.collection().served_product_attribute(None).map(str::to_owned)
     }
 
     /// Makes [`ItemAccess::find_item`] return the attributes that the item has in a store.

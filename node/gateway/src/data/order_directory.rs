@@ -6,6 +6,7 @@ use crate::routing::concurrent::try_join_all;
 use crate::routing::router::RetryPolicy;
 use crate::routing::shard_map::ShardMap;
 use crate::routing::splits::retry_after_splits;
+use docent_placement::SlotHasher;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_types::command::UserCommand;
@@ -25,8 +26,45 @@ const MAX_ERASURE_WAIT: Duration = Duration::from_secs(2);
 /// The hints at and near each key of a search.
 pub(crate) type OrderMatches = BTreeMap<OrderKey, Vec<OrderHint>>;
 
-/// Asks the shards that own the slots of `keys`. Fails if one of them has been split.
-pub(crate) async fn search(gateway: &Gateway, keys: BTreeSet<OrderKey>, deadline: Deadline) -> Result<OrderMatches> {
+/// What the shards respond to a search.
+#[derive(Default)]
+struct SearchResult {
+    matches: OrderMatches,
+    /// The placement keys of the other clusters whose hints were imported.
+    placement_keys: BTreeSet<[u8; 16]>,
+}
+
+/// Returns the hints of orders by their keys, also those that were imported from other clusters. Fails if a shard has
+/// been split.
+pub(crate) async fn search(gateway: &Gateway, orders: &[NamedOrder<'_>], deadline: Deadline) -> Result<OrderMatches> {
+    let view = gateway.metadata_view()?;
+    let own_keys: Vec<OrderKey> = orders.iter().map(|order| view.hasher().order_key(*order)).collect();
+    let SearchResult { mut matches, placement_keys } =
+        search_keys(gateway, own_keys.iter().copied().collect(), deadline).await?;
+
+    // The other cluster hashed an order's name differently, so its hints lie under another key.
+    let mut own_keys_by_imported: BTreeMap<OrderKey, OrderKey> = BTreeMap::new();
+    for placement_key in &placement_keys {
+        let hasher = SlotHasher::new(placement_key);
+        for (order, own_key) in orders.iter().zip(&own_keys) {
+            own_keys_by_imported.insert(hasher.order_key(*order), *own_key);
+        }
+    }
+    let imported = search_keys(gateway, own_keys_by_imported.keys().copied().collect(), deadline).await?;
+    for (imported_key, hints) in imported.matches {
+        let Some(own_key) = own_keys_by_imported.get(&imported_key) else { continue };
+        for mut hint in hints {
+            // The distance from the searched key is the difference of the two orders' times, and must stay.
+            let distance_s = hint.location.key.0.wrapping_sub(imported_key.0);
+            hint.location.key = OrderKey(own_key.0.wrapping_add(distance_s));
+            matches.entry(*own_key).or_default().push(hint);
+        }
+    }
+    Ok(matches)
+}
+
+/// Asks the shards that own the slots of `keys`, and none if there are no keys.
+async fn search_keys(gateway: &Gateway, keys: BTreeSet<OrderKey>, deadline: Deadline) -> Result<SearchResult> {
     let view = gateway.metadata_view()?;
     let mut keys_by_shard: ShardMap<Vec<OrderKey>> = ShardMap::default();
     for key in keys {
@@ -38,18 +76,26 @@ pub(crate) async fn search(gateway: &Gateway, keys: BTreeSet<OrderKey>, deadline
             let request = ShardRequest::SearchOrders { shard, keys: chunk.to_vec() };
             calls.push(async move {
                 match gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
-                    ShardResponse::OrderMatches(matches) => Ok(matches),
+                    ShardResponse::OrderMatches(matches) => Ok(SearchResult { matches, ..SearchResult::default() }),
+                    ShardResponse::OrderMatchesWithImports { matches, placement_keys } => {
+                        Ok(SearchResult { matches, placement_keys: placement_keys.into_iter().collect() })
+                    }
                     _ => Err(unexpected_shard_response(shard)),
                 }
             });
         }
     }
-    let responses: Vec<OrderMatches> = try_join_all(calls).await?;
-    Ok(responses.into_iter().flatten().collect())
+    let responses: Vec<SearchResult> = try_join_all(calls).await?;
+    let mut result = SearchResult::default();
+    for response in responses {
+        result.matches.extend(response.matches);
+        result.placement_keys.extend(response.placement_keys);
+    }
+    Ok(result)
 }
 
 /// Stores hints. It is safe to repeat, and calls no shard if there are none.
-pub(crate) async fn register(gateway: &Gateway, hints: BTreeSet<OrderHint>, deadline: Deadline) -> Result<()> {
+pub async fn register(gateway: &Gateway, hints: BTreeSet<OrderHint>, deadline: Deadline) -> Result<()> {
     retry_after_splits(|| try_register(gateway, &hints, deadline)).await
 }
 

@@ -26,6 +26,7 @@ pub fn combined_users(users: Vec<User>) -> Vec<User> {
         };
         earlier.attributes = user.attributes;
         earlier.consent = earlier.consent.intersect(user.consent);
+        earlier.opt_out_periods.add_all(&user.opt_out_periods);
         earlier.blocks.extend(user.blocks);
         // The combined entry is newer than an erasure only if all of its parts are.
         earlier.last_erased_ms = earlier.last_erased_ms.min(user.last_erased_ms);
@@ -60,6 +61,7 @@ mod tests {
             merged_into: None,
             merged: Vec::new(),
             last_erased_ms: None,
+            opt_out_periods: Default::default(),
         };
         let [combined] = &combined_users((0..100).map(user).collect())[..] else { panic!("expected one entry") };
         assert_eq!(combined.attributes["version"], "99");

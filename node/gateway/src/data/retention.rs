@@ -61,8 +61,8 @@ impl<'a> RetentionCheck<'a> {
         })
     }
 
-    /// Returns the time for an erasure mark, which can never be lowered again. It is this node's, unless the leading
-    /// coordinator and the other nodes contradict it.
+    /// Returns the time for an erasure mark or an opt-out, which can never be corrected. It is this node's, unless the
+    /// leading coordinator and the other nodes contradict it.
     pub fn time_for_erasure(self) -> BoxFuture<'a, i64> {
         Box::pin(async move {
             let status = self.read_coordinator_status(Deadline::after(ERASURE_CHECK_TIMEOUT)).await;
@@ -74,6 +74,15 @@ impl<'a> RetentionCheck<'a> {
             let (times_ms, node_count) = self.read_node_clocks().await;
             erasure_time_ms(own_ms, times_ms, node_count)
         })
+    }
+
+    /// Returns `own_ms` if the leading coordinator agrees with it, and otherwise the time of a majority of the nodes.
+    pub(crate) async fn majority_time_ms(self, own_ms: i64) -> Result<i64> {
+        let status = self.read_coordinator_status(Deadline::after(CONFIRMATION_TIMEOUT)).await?;
+        if status.latest_ms.unwrap_or(status.now_ms).abs_diff(own_ms) <= MAX_CLOCK_SKEW_MS {
+            return Ok(own_ms);
+        }
+        self.poll_node_clocks().await
     }
 
     /// Returns the time that a majority of the nodes that are up has reached. Heartbeats lack it before format 35.

@@ -98,6 +98,7 @@ impl<'a> UserAccess<'a> {
                     attributes: account.attributes,
                     consent: account.consent,
                     blocks: account.blocks,
+                    opt_out_periods: account.opt_out_periods,
                     ..user
                 })),
                 // The account has been erased, and this alias is about to be erased too.

@@ -1,8 +1,10 @@
-//! Tells how long a request may have waited for this node (decision 0111).
+//! Tells when a request arrived, and how long it may have waited for this node (decision 0111).
 
 use super::Gateway;
 use super::admission::slot_wait;
+use crate::data::retention::RetentionCheck;
 use crate::identity::principal::Principal;
+use crate::state::majority_clock::{ClockComparison, ClockReading};
 use docent_api::operations::{AccessKind, AuditCategory, Operation};
 use docent_types::Result;
 use docent_types::write_timing::{WriteTiming, late_write_error};
@@ -10,6 +12,8 @@ use std::time::Duration;
 
 /// The interval at which the node notes that it is running.
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval at which the node looks for a jump of its clock.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A change of the cluster's configuration is rejected if it may have waited longer than this.
 const MAX_ADMINISTRATION_DELAY_MS: i64 = 3_000;
 
@@ -28,10 +32,37 @@ impl Gateway {
         }
     }
 
+    /// Keeps comparing this node's clock with those of the others, for [`Self::event_time_ms`]. It never returns.
+    pub async fn follow_majority_clock(&self) -> Result<()> {
+        loop {
+            let previous = *self.inner.clock_comparison.lock();
+            let own = self.read_clocks();
+            if previous.is_none_or(|previous| previous.is_outdated(own)) {
+                match RetentionCheck::new(self).majority_time_ms(own.wall_ms).await {
+                    Ok(majority_ms) => *self.inner.clock_comparison.lock() = Some(ClockComparison { own, majority_ms }),
+                    Err(error) => tracing::debug!(%error, "could not compare this node's clock with the others"),
+                }
+            }
+            tokio::time::sleep(CLOCK_CHECK_INTERVAL).await; // A jump of the clock causes no event.
+        }
+    }
+
+    fn read_clocks(&self) -> ClockReading {
+        ClockReading { monotonic: self.clock().monotonic(), wall_ms: self.clock().now_ms() }
+    }
+
+    /// Returns the present time by which events are dated, in milliseconds since 1970. It is this node's, unless that is
+    /// far behind the time of a majority of the nodes.
+    pub fn event_time_ms(&self) -> i64 {
+        let comparison = *self.inner.clock_comparison.lock();
+        let now = self.read_clocks();
+        comparison.map_or(now.wall_ms, |comparison| comparison.corrected_ms(now))
+    }
+
     /// Returns the present time less the current operation's wait for its slot, in milliseconds since 1970. Requests
     /// can overtake each other during that wait, so this is the time by which to order their writes.
     pub fn arrival_ms(&self) -> i64 {
-        self.clock().now_ms() - slot_wait().as_millis() as i64
+        self.event_time_ms() - slot_wait().as_millis() as i64
     }
 
     /// Returns how long this handle's request may have waited through a pause. The node's own work has not.

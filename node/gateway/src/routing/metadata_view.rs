@@ -46,7 +46,7 @@ impl MetadataView {
         self.hasher.slot(id)
     }
 
-    pub(crate) fn hasher(&self) -> &SlotHasher {
+    pub fn hasher(&self) -> &SlotHasher {
         &self.hasher
     }
 

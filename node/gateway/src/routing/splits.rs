@@ -176,6 +176,7 @@ fn owner_of_item_command(view: &MetadataView, command: &ItemCommand) -> Option<S
         | ItemCommand::CreateTombstones { item_ids }
         | ItemCommand::ReleaseStubs { item_ids }
         | ItemCommand::RemoveStubs { item_ids } => item_ids.iter().collect(),
+        ItemCommand::ImportTombstones { items } => items.iter().map(|item| &item.item_id).collect(),
         ItemCommand::Put { items } => items.iter().map(|item| &item.item_id).collect(),
         ItemCommand::Change { changes } => changes.iter().map(|(item_id, _)| item_id).collect(),
         ItemCommand::Import { items, .. } => items.iter().map(|state| &state.item.item_id).collect(),

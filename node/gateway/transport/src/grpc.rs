@@ -109,7 +109,8 @@ impl Docent for GrpcService {
 
     async fn import_items(&self, request: v1::ImportItemsRequest) -> GrpcResult<v1::ImportItemsResponse> {
         let items = decode_list("items", request.items)?;
-        let result = self.gateway.imports().import_items(items, request.restore_deleted).await;
+        let deleted_items = decode_list("deleted_items", request.deleted_items)?;
+        let result = self.gateway.imports().import_items(items, deleted_items, request.restore_deleted).await;
         to_grpc_response(result, |skipped| v1::ImportItemsResponse { left_out: encode_list(skipped) })
     }
 
@@ -676,18 +677,23 @@ impl Docent for GrpcService {
 
     async fn export_erasures(&self, request: v1::ExportRequest) -> GrpcResult<GrpcStream<v1::ErasurePage>> {
         let read_point = backup::decode_read_point(request.snapshot)?;
+        let data_key_fingerprint = self.gateway.pseudonym_fingerprint().to_string();
+        let empty_page = v1::ErasurePage { data_key_fingerprint, ..v1::ErasurePage::default() };
+        if request.erased_orders {
+            let result = self.gateway.exports().export_erased_orders(read_point).await;
+            return to_grpc_stream(result, move |sealed| v1::ErasurePage {
+                erased_orders: sealed.into_iter().map(Into::into).collect(),
+                ..empty_page.clone()
+            });
+        }
         let result = self.gateway.exports().export_erasures(read_point).await;
-        let fingerprint = self.gateway.pseudonym_fingerprint();
-        to_grpc_stream(result, move |marks| v1::ErasurePage {
-            erasures: encode_list(marks),
-            data_key_fingerprint: fingerprint.to_string(),
-        })
+        to_grpc_stream(result, move |marks| v1::ErasurePage { erasures: encode_list(marks), ..empty_page.clone() })
     }
 
     async fn import_erasures(&self, request: v1::ErasurePage) -> GrpcResult<v1::ImportErasuresResponse> {
         let marks = decode_list("erasures", request.erasures)?;
         let source_key = request.data_key_fingerprint.parse().map_err(to_status)?;
-        let result = self.gateway.imports().import_erasures(marks, source_key).await;
+        let result = self.gateway.imports().import_erasures(marks, request.erased_orders, source_key).await;
         to_grpc_response(result, |()| v1::ImportErasuresResponse {})
     }
 
@@ -703,10 +709,20 @@ impl Docent for GrpcService {
         let gateway = self.gateway.with_pseudonyms(request.pseudonymous);
         if request.store_rows {
             let result = gateway.exports().export_store_rows().await;
-            return to_grpc_stream(result, |rows| v1::ItemPage { items: Vec::new(), store_rows: encode_list(rows) });
+            return to_grpc_stream(result, |rows| v1::ItemPage {
+                store_rows: encode_list(rows),
+                ..v1::ItemPage::default()
+            });
+        }
+        if request.deleted_items {
+            let result = gateway.exports().export_deleted_items().await;
+            return to_grpc_stream(result, |items| v1::ItemPage {
+                deleted_items: encode_list(items),
+                ..v1::ItemPage::default()
+            });
         }
         let result = gateway.exports().export_items().await;
-        to_grpc_stream(result, |items| v1::ItemPage { items: encode_list(items), store_rows: Vec::new() })
+        to_grpc_stream(result, |items| v1::ItemPage { items: encode_list(items), ..v1::ItemPage::default() })
     }
 
     async fn export_vectors(&self, request: v1::ExportVectorsRequest) -> GrpcResult<GrpcStream<v1::VectorPage>> {

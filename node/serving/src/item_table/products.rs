@@ -10,7 +10,7 @@ use docent_index::ItemNumbering;
 use docent_rules::field::ItemField;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::item::Item;
-use docent_types::product::{product_id, product_id_for_value};
+use docent_types::product::{ProductName, product_id, product_id_for_value};
 use docent_types::{ItemId, Result};
 use parking_lot::{RwLock, RwLockUpgradableReadGuard};
 use std::sync::Arc;
@@ -82,6 +82,11 @@ impl ItemTable {
                 products.set_product(item_id, product_id_for_value(value));
             }
         }
+        for (item_id, product) in self.deleted_products.lock().iter() {
+            if slots.contains(self.slot(item_id)) {
+                products.set_deleted(item_id, product.product_id(attribute));
+            }
+        }
         products
     }
 
@@ -109,15 +114,22 @@ impl ItemTable {
     }
 
     pub(super) fn update_products(&self, item: &Item) {
+        self.deleted_products.lock().remove(&item.item_id);
         let slot = self.slot(&item.item_id);
         for tracked in self.products.read().iter().filter(|tracked| tracked.slots.contains(slot)) {
             tracked.assignments.set_product(&item.item_id, product_id(item, &tracked.attribute));
         }
     }
 
-    pub(super) fn remove_from_products(&self, id: &ItemId) {
-        for tracked in self.products.read().iter() {
-            tracked.assignments.set_product(id, None);
+    /// Removes a variant. `product` is the one that its tombstone names, if any.
+    pub(super) fn remove_from_products(&self, id: &ItemId, product: Option<&ProductName>) {
+        match product {
+            Some(product) => self.deleted_products.lock().insert(id.clone(), product.clone()),
+            None => self.deleted_products.lock().remove(id),
+        };
+        let slot = self.slot(id);
+        for tracked in self.products.read().iter().filter(|tracked| tracked.slots.contains(slot)) {
+            tracked.assignments.set_deleted(id, product.and_then(|product| product.product_id(&tracked.attribute)));
         }
     }
 

@@ -27,6 +27,12 @@ impl ProductDirectory {
         self.shards.iter().find_map(|shard| shard.product_id(item)).unwrap_or_else(|| item_id.clone())
     }
 
+    /// Like [`Self::product_id`], but a deleted variant has its last product.
+    pub fn last_product_id(&self, item_id: &ItemId) -> ItemId {
+        let item = fingerprint(item_id.as_str());
+        self.shards.iter().find_map(|shard| shard.last_product_id(item)).unwrap_or_else(|| item_id.clone())
+    }
+
     /// Returns the fingerprint of [`Self::product_id`].
     pub fn product_fingerprint(&self, item_id: &str) -> u64 {
         let item = fingerprint(item_id);
@@ -38,6 +44,12 @@ impl ProductDirectory {
     pub fn variant_ids(&self, product_id: &ItemId) -> Vec<ItemId> {
         let product = fingerprint(product_id.as_str());
         self.shards.iter().flat_map(|shard| shard.variant_ids(product)).collect()
+    }
+
+    /// Like [`Self::variant_ids`], with the deleted variants too, which users may still block or dislike.
+    pub fn all_variant_ids(&self, product_id: &ItemId) -> Vec<ItemId> {
+        let product = fingerprint(product_id.as_str());
+        self.shards.iter().flat_map(|shard| shard.all_variant_ids(product)).collect()
     }
 
     /// Returns those of `ids` that are a value of the attribute, and not the id of a variant.
@@ -58,7 +70,7 @@ impl ProductDirectory {
         products
     }
 
-    /// Returns the distinct fingerprints of the products of the items with these fingerprints.
+    /// Returns the distinct fingerprints of the products of the items with these fingerprints, also of deleted ones.
     pub fn products_of(&self, items: &[u64]) -> Vec<u64> {
         let mut products: Vec<u64> = self.shards.iter().flat_map(|shard| shard.products_of(items)).collect();
         products.sort_unstable();

@@ -195,7 +195,7 @@ fn updates_give_the_counts_of_a_full_scan() {
         let user_id = user(step * 7 % 33);
         let item_id = item(step % 25);
         match step % 6 {
-            0 => shard.apply(UserCommand::DeleteUser { user_id, erased_ms: shard.now_ms }),
+            0 => shard.apply(UserCommand::DeleteUser { user_id, erased_ms: shard.now_ms, max_valid_time_ms: None }),
             1 => shard.apply(UserCommand::DeleteEvents { reason: None, user_id, events: EventSelector::Item(item_id) }),
             2 => shard.append([event(1_000 + step, user_id, item_id, "dislike", shard.now_ms)]),
             _ => shard.append([event(1_000 + step, user_id, item_id, "like", shard.now_ms)]),
@@ -300,7 +300,7 @@ fn exposure_follows_impressions_lists_consent_and_days() {
     shard.append((0..2).map(|number| event(900, user(number), item(0), "impression", START_MS)));
     assert_eq!(shard.count_showings(CountMethod::Update), 2);
 
-    shard.apply(UserCommand::SetConsent { user_id: user(99), consent: Consent::default() });
+    shard.apply(UserCommand::SetConsent { user_id: user(99), consent: Consent::default(), changed_ms: None });
     shard.count();
     let input = shard.input();
     shard.serve(user(99));
@@ -310,7 +310,7 @@ fn exposure_follows_impressions_lists_consent_and_days() {
     assert_eq!(shard.count_showings(CountMethod::Update), 2);
 
     let consent = Consent { train: false, ..Consent::default() };
-    shard.apply(UserCommand::SetConsent { user_id: user(0), consent });
+    shard.apply(UserCommand::SetConsent { user_id: user(0), consent, changed_ms: None });
     assert_eq!(shard.count_showings(CountMethod::Update), 1);
 
     shard.now_ms += 24 * HOUR_MS;

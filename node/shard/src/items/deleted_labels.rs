@@ -80,7 +80,8 @@ mod tests {
         {
             item.attributes.insert(name.to_owned(), value.to_owned());
         }
-        let retention = LabelRetention { deleted_ms: 7, dropped_attributes: vec!["seller".to_owned()] };
+        let retention =
+            LabelRetention { deleted_ms: 7, dropped_attributes: vec!["seller".to_owned()], product_attribute: None };
         let labels = extract_labels(item, &retention).unwrap();
         assert_eq!(Vec::from_iter(labels.attributes.values().map(String::as_str)), ["red", "53.55,9.99"]);
         assert!(labels.title.is_none() && labels.description.is_none());

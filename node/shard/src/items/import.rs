@@ -22,6 +22,7 @@ use docent_types::import::{
     ItemUpdate, MAX_IMPORTS, RejectedUpdate, UNDO_DEPTH, UndoProgress, UpdateOptions, UpdateOutcome,
 };
 use docent_types::item::{Item, ItemChange};
+use docent_types::product::ProductName;
 use docent_types::{ItemId, Slot, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -423,6 +424,7 @@ impl ItemShard {
         import_id: u32,
         slots: SlotRange,
         is_dry_run: bool,
+        product_attribute: Option<&str>,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut progress = UndoProgress { next_slot: slots.first, ..UndoProgress::default() };
         let mut effects = ApplyEffects::default();
@@ -460,6 +462,7 @@ impl ItemShard {
                 continue;
             };
             let Some(mut record) = self.item_record(tx, &item_id)? else { continue };
+            let product = ProductName::of_item(&record.item, product_attribute);
             let result = undo_log.undo(position, &mut record);
             match result {
                 UndoResult::Reverted => progress.reverted += 1,
@@ -470,12 +473,16 @@ impl ItemShard {
                 continue;
             }
             if let UndoResult::Delete { was_deleted } = result {
-                let tombstone =
-                    DeletedRecord { is_taken_down: record.is_taken_down, is_undone_import: !was_deleted, labels: None };
+                let tombstone = DeletedRecord {
+                    is_taken_down: record.is_taken_down,
+                    is_undone_import: !was_deleted,
+                    labels: None,
+                    product,
+                };
                 tx.put(self.key(RecordKind::Deleted, &item_id), encode(&tombstone));
                 tx.delete(self.key(RecordKind::Item, &item_id));
                 tx.delete(self.key(RecordKind::ImportUndo, &item_id));
-                effects.items_deleted.push(item_id);
+                effects.add_deletion(item_id, tombstone);
             } else {
                 self.put_undo_record(tx, &item_id, &undo_log);
                 tx.put(self.key(RecordKind::Item, &item_id), encode(&record));

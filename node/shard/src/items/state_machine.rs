@@ -11,7 +11,8 @@ use crate::writes::idempotency;
 use docent_placement::SlotHasher;
 use docent_types::command::{ItemCommand, ItemOutcome, LabelRetention};
 use docent_types::error::{Error, Result};
-use docent_types::item::{Item, ItemChange, ItemState};
+use docent_types::item::{DeletedItem, Item, ItemChange, ItemState};
+use docent_types::product::ProductName;
 use docent_types::{ItemId, Keyspace, Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -94,6 +95,7 @@ impl ItemShard {
         match command {
             ItemCommand::CreateStubs { item_ids } => self.create_stubs(tx, item_ids),
             ItemCommand::CreateTombstones { item_ids } => self.create_tombstones(tx, item_ids),
+            ItemCommand::ImportTombstones { items } => self.import_tombstones(tx, items),
             ItemCommand::ReleaseStubs { item_ids } => self.release_stubs(tx, item_ids),
             ItemCommand::RemoveStubs { item_ids } => self.remove_stubs(tx, item_ids),
             ItemCommand::Put { items } => self.put_items(tx, items.into_iter().map(|item| (item, false)), true),
@@ -104,7 +106,9 @@ impl ItemShard {
             ItemCommand::ImportUpdates { updates, options, import, tracks_listing } => {
                 self.import_updates(tx, updates, options, import, tracks_listing)
             }
-            ItemCommand::UndoImport { import, slots, is_dry_run } => self.undo_import(tx, import, slots, is_dry_run),
+            ItemCommand::UndoImport { import, slots, is_dry_run, product_attribute } => {
+                self.undo_import(tx, import, slots, is_dry_run, product_attribute.as_deref())
+            }
             ItemCommand::SetTakenDown { item_id, is_taken_down, taken_down_ms } => {
                 self.set_taken_down(tx, item_id, is_taken_down, taken_down_ms)
             }
@@ -147,14 +151,13 @@ impl ItemShard {
         for item_id in item_ids {
             match self.item(view, &item_id)? {
                 Some(state) => effects.items_upserted.push(state),
-                None => {
-                    let tombstone = self.tombstone(view, &item_id)?;
-                    if tombstone.is_none() {
+                None => match self.tombstone(view, &item_id)? {
+                    Some(tombstone) => effects.add_deletion(item_id, tombstone),
+                    None => {
                         effects.items_forgotten.push(item_id.clone());
+                        effects.items_deleted.push(item_id);
                     }
-                    effects.deleted_labels.extend(tombstone.and_then(|tombstone| tombstone.labels));
-                    effects.items_deleted.push(item_id);
-                }
+                },
             }
         }
         Ok(effects)
@@ -186,12 +189,39 @@ impl ItemShard {
         let mut items_deleted = Vec::new();
         for item_id in item_ids {
             if !self.is_known(tx, &item_id)? {
-                let deleted = DeletedRecord { is_taken_down: false, is_undone_import: false, labels: None };
+                let deleted =
+                    DeletedRecord { is_taken_down: false, is_undone_import: false, labels: None, product: None };
                 tx.put(self.key(RecordKind::Deleted, &item_id), encode(&deleted));
                 items_deleted.push(item_id);
             }
         }
         Ok((ItemOutcome::Done, ApplyEffects { items_deleted, ..ApplyEffects::default() }))
+    }
+
+    /// Stores the tombstones of an export. One that is already stored gains a take-down or a product, and loses nothing.
+    fn import_tombstones(
+        &self,
+        tx: &mut Transaction<'_>,
+        items: Vec<DeletedItem>,
+    ) -> Result<(ItemOutcome, ApplyEffects)> {
+        let mut effects = ApplyEffects::default();
+        for DeletedItem { item_id, is_taken_down, is_undone_import, product } in items {
+            if tx.contains(&self.key(RecordKind::Item, &item_id))? {
+                continue;
+            }
+            let tombstone = match self.tombstone(tx, &item_id)? {
+                None => DeletedRecord { is_taken_down, is_undone_import, labels: None, product },
+                Some(stored) => DeletedRecord {
+                    is_taken_down: stored.is_taken_down || is_taken_down,
+                    is_undone_import: stored.is_undone_import && is_undone_import,
+                    labels: stored.labels,
+                    product: stored.product.or(product),
+                },
+            };
+            tx.put(self.key(RecordKind::Deleted, &item_id), encode(&tombstone));
+            effects.add_deletion(item_id, tombstone);
+        }
+        Ok((ItemOutcome::Done, effects))
     }
 
     /// Returns true if the item exists or has a tombstone. Events create stubs only for other items.
@@ -331,7 +361,8 @@ impl ItemShard {
         Ok((ItemOutcome::Done, effects))
     }
 
-    /// Replaces an item, its undo log and its rows in stores with a tombstone, which preserves a take-down.
+    /// Replaces an item, its undo log and its rows in stores with a tombstone, which preserves a take-down and the
+    /// name of its product.
     fn delete(
         &self,
         tx: &mut Transaction<'_>,
@@ -351,11 +382,12 @@ impl ItemShard {
         tx.delete(self.key(RecordKind::Item, &item_id));
         tx.delete(self.key(RecordKind::ImportUndo, &item_id));
         self.delete_store_rows(tx, &mut effects, &item_id)?;
+        let product_attribute = keep_labels.as_ref().and_then(|retention| retention.product_attribute.as_deref());
+        let product = ProductName::of_item(&item, product_attribute);
         let labels = keep_labels.and_then(|retention| extract_labels(item, &retention));
-        effects.deleted_labels.extend(labels.clone());
-        let deleted = DeletedRecord { is_taken_down, is_undone_import: false, labels };
+        let deleted = DeletedRecord { is_taken_down, is_undone_import: false, labels, product };
         tx.put(self.key(RecordKind::Deleted, &item_id), encode(&deleted));
-        effects.items_deleted.push(item_id);
+        effects.add_deletion(item_id, deleted);
         Ok((ItemOutcome::Done, effects))
     }
 
@@ -370,6 +402,16 @@ impl ItemShard {
     pub(crate) fn tombstone(&self, view: &dyn StateView, item_id: &ItemId) -> Result<Option<DeletedRecord>> {
         let bytes = view.get(&self.key(RecordKind::Deleted, item_id))?;
         bytes.map(|bytes| decode("deleted item", &bytes)).transpose()
+    }
+}
+
+impl ApplyEffects {
+    pub(crate) fn add_deletion(&mut self, item_id: ItemId, tombstone: DeletedRecord) {
+        self.deleted_labels.extend(tombstone.labels);
+        if let Some(product) = tombstone.product {
+            self.deleted_products.insert(item_id.clone(), product);
+        }
+        self.items_deleted.push(item_id);
     }
 }
 
@@ -391,11 +433,13 @@ pub fn scan_items(
     scan_item_records(view, slots, &mut |_, record| visit(to_item_state(record)))
 }
 
-/// Visits the ids of the deleted items of `slots`, ordered by slot and then by id.
-pub fn scan_deleted_items(view: &dyn StateView, slots: SlotRange, visit: &mut dyn FnMut(ItemId)) -> Result<()> {
-    scan_without_store_rows(view, slots, &mut |key, _| {
+/// Visits the deleted items of `slots`, ordered by slot and then by id.
+pub fn scan_deleted_items(view: &dyn StateView, slots: SlotRange, visit: &mut dyn FnMut(DeletedItem)) -> Result<()> {
+    scan_without_store_rows(view, slots, &mut |key, value| {
         if let Some(ParsedKey { kind: RecordKind::Deleted, suffix, .. }) = key::parse(key) {
-            visit(check_stored_id(ItemId::new(key::split_id(suffix)?.0))?);
+            let item_id = check_stored_id(ItemId::new(key::split_id(suffix)?.0))?;
+            let DeletedRecord { is_taken_down, is_undone_import, product, .. } = decode("deleted item", value)?;
+            visit(DeletedItem { item_id, is_taken_down, is_undone_import, product });
         }
         Ok(ControlFlow::Continue(()))
     })

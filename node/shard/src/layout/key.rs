@@ -79,6 +79,8 @@ pub enum RecordKind {
     Results = 37,
     /// Says by hashes that a user has had an order, in the slot of the order's number. Since format 35.
     OrderHint = 38,
+    /// Shard-wide: the placement keys of the clusters whose hints of orders were imported. Since format 36.
+    ImportedPlacementKeys = 39,
     /// Shard-wide: the number of events that a user shard has ever accepted.
     IngestCount = 48,
     /// Shard-wide: a user shard's phase in a split, and what it has inherited from its parent.
@@ -131,6 +133,7 @@ impl RecordKind {
             UserVector,
             Results,
             OrderHint,
+            ImportedPlacementKeys,
             IngestCount,
             UserSplit,
             Purge,
@@ -182,6 +185,11 @@ pub(crate) fn receipt(id: ReceiptId) -> Vec<u8> {
 /// Returns the key of the record that lists the hash keys of imported erasure marks.
 pub(crate) fn imported_erasure_keys() -> Vec<u8> {
     shard_wide(RecordKind::ImportedErasureKeys)
+}
+
+/// Returns the key of the record that lists the placement keys of imported hints of orders.
+pub(crate) fn imported_placement_keys() -> Vec<u8> {
+    shard_wide(RecordKind::ImportedPlacementKeys)
 }
 
 /// Returns the key of an erasure mark that was imported from the cluster with this hash key.

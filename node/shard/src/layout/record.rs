@@ -5,13 +5,15 @@
 
 use crate::layout::event_view::EventView;
 use bytes::Bytes;
-use docent_types::codec::{self, BASE_FORMAT, FieldSince34, FieldSince35, encoded_len};
+use docent_types::codec::{self, BASE_FORMAT, FieldSince34, FieldSince35, FieldSince36, encoded_len};
 use docent_types::context::UNDATED_KEY;
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::event::Event;
 use docent_types::event_source::{BROWSER_MARK_KEY, BrowserMark, LATER_IMPORTS_KEY};
 use docent_types::item::Item;
 use docent_types::merge::CopyProgress;
+use docent_types::opt_out_periods::OptOutPeriods;
+use docent_types::product::ProductName;
 use docent_types::user::Consent;
 use docent_types::{EventId, ItemId, UserId};
 use serde::{Deserialize, Serialize};
@@ -61,6 +63,9 @@ pub struct UserRecord {
     /// The time of the last deletion for which `deleted_events` had no room. No source may add an older event.
     #[serde(with = "FieldSince35::<12>")]
     pub deletion_overflow_ms: Option<i64>,
+    /// When the user had opted out of collection. An alias has none, because its account has taken them over.
+    #[serde(with = "FieldSince36::<13>")]
+    pub opt_out_periods: OptOutPeriods,
 }
 
 /// An amount of events from browsers. That of a user only grows between evictions, which count it anew, so deletions
@@ -259,6 +264,9 @@ pub struct DeletedRecord {
     /// What remains of the item's metadata; see [`crate::items::deleted_labels`].
     #[serde(with = "FieldSince34::<3>")]
     pub labels: Option<Item>,
+    /// The product of which the item was a variant.
+    #[serde(with = "FieldSince36::<4>")]
+    pub product: Option<ProductName>,
 }
 
 /// Decodes a value that borrows from `bytes`, or returns `None` unless they are exactly a `T` in the base format.

@@ -64,7 +64,7 @@ impl ContentHashChain {
             // Backups contain these totals, but queries change them although no client has written anything.
             RecordKind::Results => {}
             // Backups contain these too, but the same events can have different hints.
-            RecordKind::OrderHint => {}
+            RecordKind::OrderHint | RecordKind::ImportedPlacementKeys => {}
             // Backups do not contain these records.
             RecordKind::UserLineage
             | RecordKind::ItemLineage

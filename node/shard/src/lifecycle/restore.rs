@@ -143,7 +143,7 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
         // These totals cannot be derived from the events.
         Results => false,
         // Only these lead from an erased order to the mark of its owner.
-        OrderHint => false,
+        OrderHint | ImportedPlacementKeys => false,
         // These records are not needed, because a backup is taken when no merge or erasure is in progress.
         MergeActivity | PendingErasures => true,
         // Purges and receipts describe the disks of this cluster.
@@ -305,6 +305,9 @@ fn is_valid_record<Target: RestoreTarget>(hasher: SlotHasher, key: &[u8], value:
     }
     if parsed.kind == RecordKind::ImportedErasureKeys {
         return key == key::imported_erasure_keys() && Target::is_valid_value(&parsed, value);
+    }
+    if parsed.kind == RecordKind::ImportedPlacementKeys {
+        return key == key::imported_placement_keys() && Target::is_valid_value(&parsed, value);
     }
     let has_namespace = key.starts_with(&key::prefix(parsed.slot, parsed.kind));
     if matches!(parsed.kind, RecordKind::Results | RecordKind::OrderHint) {

@@ -79,7 +79,7 @@ mod tests {
             // These name a person only during a merge or an erasure, which the gateway finishes before an export.
             PendingErasures | MergeActivity => false,
             // These name no person.
-            Results => false,
+            Results | ImportedPlacementKeys => false,
             UserLineage | WriteOutcome | WriteExpiry | IngestCount | UserSplit | Purge | Receipt | EventExpiry => false,
             // These hold only short hashes and times, until the next writes displace them.
             UserWriteTimes | ItemWriteTimes => false,
@@ -112,7 +112,7 @@ mod tests {
     }
 
     fn erase() -> UserCommand {
-        UserCommand::DeleteUser { user_id: person(), erased_ms: 10 }
+        UserCommand::DeleteUser { user_id: person(), erased_ms: 10, max_valid_time_ms: None }
     }
 
     /// Returns a shard with a person who was erased here and elsewhere, came back, and has data of every kind.
@@ -121,7 +121,7 @@ mod tests {
         let mut view = InMemoryView::default();
         apply(&mut view, UserCommand::Idempotent { idempotency_key: 7, command: Box::new(erase()), timing: None });
         let marks = shard().own_erasure_marks(&view, shard().slot(&person())).unwrap();
-        apply(&mut view, UserCommand::ImportErasures { marks });
+        apply(&mut view, UserCommand::ImportErasures { marks, placement_keys: Vec::new() });
         apply(&mut view, UserCommand::SetBlocks { user_id: person(), blocks: vec![lamp.clone()] });
         let event = Event {
             event_id: EventId::new("1").unwrap(),

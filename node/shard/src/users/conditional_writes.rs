@@ -91,7 +91,7 @@ impl UserShard {
 
 fn written_users(command: &UserCommand) -> Option<WrittenIds<'_>> {
     Some(match command.innermost() {
-        UserCommand::SetConsent { user_id, consent } => {
+        UserCommand::SetConsent { user_id, consent, .. } => {
             vec![(user_id.as_str(), WriteKind::for_consent(*consent))]
         }
         UserCommand::SetBlocks { user_id, blocks } => {

@@ -17,6 +17,7 @@ use docent_types::command::UserOutcome;
 use docent_types::error::Result;
 use docent_types::limits::{MAX_ERASED_EVENT_IDS, MAX_IMPORTED_ERASURE_KEYS};
 use docent_types::merge::{ErasureMark, MergeLink, PendingAliasErasure};
+use docent_types::order_owner::{HeldOrder, OrderHolder, OrderRead};
 use docent_types::user::Consent;
 use docent_types::user_export::UserErasure;
 use docent_types::{Slot, UserId};
@@ -68,6 +69,22 @@ impl UserErasures {
         })
     }
 
+    /// Returns [`HeldOrder::Erased`] if an erasure is not older than the order of `read`, or lists its event.
+    pub(crate) fn erased_order(&self, read: &OrderRead) -> Option<HeldOrder> {
+        let mut is_erased = false;
+        let mut has_event = false;
+        let mut lists_all_events = true;
+        for (hasher, mark) in &self.marks {
+            let is_listed = mark.event_id_hashes.contains(&hasher.event_hash(read.event_id.as_str()));
+            if is_listed || u64::try_from(mark.erased_ms / 1_000).is_ok_and(|erased_s| erased_s >= read.ordered_s) {
+                is_erased = true;
+                has_event |= is_listed;
+                lists_all_events &= mark.event_id_hashes.len() < MAX_ERASED_EVENT_IDS;
+            }
+        }
+        is_erased.then_some(HeldOrder::Erased { has_event, lists_all_events })
+    }
+
     /// Describes the marks for the export of `user_id`.
     pub(crate) fn for_export(&self, user_id: &UserId) -> Vec<UserErasure> {
         let described = self.marks.iter().map(|(_, mark)| UserErasure {
@@ -89,10 +106,20 @@ impl UserErasures {
 
 /// The summary of a user's deleted events that goes into the erasure mark.
 pub(crate) struct RemovedEvents {
-    /// The latest event time, in milliseconds since the Unix epoch; `i64::MIN` if there were no events.
+    /// The latest event time that the mark must cover, in milliseconds since the Unix epoch; `i64::MIN` if there is
+    /// none.
     latest_ms: i64,
-    /// Hashes of the ids of the events that arrived last, newest first.
+    /// Hashes of the ids of the events that are dated in the future, and then of those that arrived last, newest first.
     pub(crate) newest_id_hashes: Vec<[u8; 4]>,
+}
+
+/// An event that is being deleted. The greater ones have the first claim to a place in the erasure mark.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RemovedEvent {
+    is_in_future: bool,
+    sequence: EventSequence,
+    key: Vec<u8>,
+    timestamp_ms: i64,
 }
 
 impl UserShard {
@@ -111,6 +138,20 @@ impl UserShard {
         Ok(erasures)
     }
 
+    /// Like [`Self::erasures`], for the holder of an order. The hint of an imported order has the hash of an imported mark.
+    pub(crate) fn erasures_of_holder(&self, view: &dyn StateView, holder: OrderHolder) -> Result<UserErasures> {
+        let mut erasures = UserErasures::default();
+        if let Some(mark) = read_mark(view, &key::erasure_mark(holder.slot, holder.hash))? {
+            erasures.marks.push((self.erasure_hasher, mark));
+        }
+        for hash_key in imported_hash_keys(view)? {
+            if let Some(mark) = read_mark(view, &key::imported_erasure(&hash_key, holder.hash))? {
+                erasures.marks.push((ErasureHasher { key: hash_key }, mark));
+            }
+        }
+        Ok(erasures)
+    }
+
     pub(crate) fn own_mark_key(&self, user_id: &UserId) -> Vec<u8> {
         key::erasure_mark(self.slot(user_id), self.erasure_hasher.user_hash(user_id))
     }
@@ -121,12 +162,13 @@ impl UserShard {
         tx: &mut Transaction<'_>,
         user_id: UserId,
         erased_ms: i64,
+        max_valid_time_ms: Option<i64>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let user = self.user_record(tx, &user_id)?;
         let was_known = user.is_some();
         let was_enrolled = !self.enrollments(tx, &user_id)?.is_empty();
         let visitors = user.as_ref().map(|user| user.visitors.clone()).unwrap_or_default();
-        let mark = self.erase_id(tx, &user_id, user, erased_ms)?;
+        let mark = self.erase_id(tx, &user_id, user, erased_ms, max_valid_time_ms)?;
 
         let mut pending = self.pending_erasures(tx, &user_id)?;
         for (visitor, merged_visitor) in visitors {
@@ -149,12 +191,14 @@ impl UserShard {
     ///
     /// An unknown id gets a mark too, because older events may still be on their way. The mark's time is the latest of
     /// `erased_ms`, earlier marks and the erased events, so that those events are rejected even if a clock was wrong.
+    /// Events that are dated after `max_valid_time_ms` are rejected by their ids instead, as far as the mark has room.
     pub(crate) fn erase_id(
         &self,
         tx: &mut Transaction<'_>,
         user_id: &UserId,
         user: Option<UserRecord>,
         mut erased_ms: i64,
+        max_valid_time_ms: Option<i64>,
     ) -> Result<ErasedRecord> {
         let earlier = self.erasures(tx, user_id)?;
         if let Some(earlier_ms) = earlier.latest_ms() {
@@ -164,7 +208,7 @@ impl UserShard {
         }
         let mut event_id_hashes = Vec::new();
         if user.is_some() {
-            let removed = self.remove_events(tx, user_id)?;
+            let removed = self.remove_events(tx, user_id, max_valid_time_ms)?;
             erased_ms = erased_ms.max(removed.latest_ms);
             event_id_hashes = removed.newest_id_hashes;
             tx.delete(self.key(RecordKind::User, user_id));
@@ -188,21 +232,31 @@ impl UserShard {
     }
 
     /// Deletes all events that are stored under an id.
-    pub(crate) fn remove_events(&self, tx: &mut Transaction<'_>, user_id: &UserId) -> Result<RemovedEvents> {
+    pub(crate) fn remove_events(
+        &self,
+        tx: &mut Transaction<'_>,
+        user_id: &UserId,
+        max_valid_time_ms: Option<i64>,
+    ) -> Result<RemovedEvents> {
         let prefix = self.key(RecordKind::Event, user_id);
         let mut latest_ms = i64::MIN;
-        let mut events: Vec<(EventSequence, Vec<u8>)> = Vec::new();
+        let mut events: Vec<RemovedEvent> = Vec::new();
         tx.scan_prefix(&prefix, &mut |key, value| {
             let event: EventRecord<'_> = decode("event", value)?;
-            latest_ms = latest_ms.max(event.timestamp_ms);
-            events.push((event.sequence, key.to_vec()));
+            let is_in_future = max_valid_time_ms.is_some_and(|max_ms| event.timestamp_ms > max_ms);
+            let timestamp_ms = event.timestamp_ms;
+            events.push(RemovedEvent { is_in_future, sequence: event.sequence, key: key.to_vec(), timestamp_ms });
             Ok(ControlFlow::Continue(()))
         })?;
         events.sort_unstable();
 
         let mut newest_id_hashes = Vec::new();
-        for (_, key) in events.into_iter().rev() {
-            if newest_id_hashes.len() < MAX_ERASED_EVENT_IDS {
+        for RemovedEvent { is_in_future, key, timestamp_ms, .. } in events.into_iter().rev() {
+            let is_listed = newest_id_hashes.len() < MAX_ERASED_EVENT_IDS;
+            if !is_listed || !is_in_future {
+                latest_ms = latest_ms.max(timestamp_ms);
+            }
+            if is_listed {
                 let event_id = record::decode_event_id(&key[prefix.len()..])?;
                 newest_id_hashes.push(self.erasure_hasher.event_hash(event_id));
             }

@@ -51,11 +51,12 @@ impl UserShard {
         let mut entries: Vec<_> = marks.into_iter().map(|mark| ErasureListEntry::Erasure { slot, mark }).collect();
         let prefix = key::prefix(slot, RecordKind::User);
         view.scan_prefix(&prefix, &mut |key, value| {
-            let UserRecord { consent, visitors, .. } = decode("user", value)?;
-            if consent != Consent::default() {
+            let UserRecord { consent, visitors, opt_out_periods, .. } = decode("user", value)?;
+            if consent != Consent::default() || !opt_out_periods.is_empty() {
                 let (user_id, _) = key::split_id(&key[prefix.len()..])?;
-                entries.push(ErasureListEntry::OptOut { user_id: UserId::new(user_id)?, consent });
-                entries.extend(visitors.into_keys().map(|user_id| ErasureListEntry::OptOut { user_id, consent }));
+                for user_id in std::iter::once(UserId::new(user_id)?).chain(visitors.into_keys()) {
+                    entries.push(ErasureListEntry::OptOut { user_id, consent, periods: opt_out_periods.clone() });
+                }
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -173,10 +174,11 @@ impl UserShard {
                     hash_keys.insert(mark.hash_key);
                     erasure::add_mark(tx, key::imported_erasure(&mark.hash_key, mark.user_hash), mark.into())?;
                 }
-                ErasureListEntry::OptOut { user_id, consent } => {
-                    let earlier = self.user_record(tx, &user_id)?.unwrap_or_default();
+                ErasureListEntry::OptOut { user_id, consent, periods } => {
+                    let mut user = self.user_record(tx, &user_id)?.unwrap_or_default();
+                    user.add_opt_outs(consent, &periods);
                     // The user's mark, if there is one, may arrive later. Setting the flag without a mark is harmless.
-                    let user = UserRecord { consent: consent.intersect(earlier.consent), was_erased: true, ..earlier };
+                    user.was_erased = true;
                     tx.put(self.key(RecordKind::User, &user_id), encode(&user));
                 }
             }
@@ -199,7 +201,8 @@ pub(crate) fn put_restored_record(tx: &mut Transaction<'_>, key: &[u8], value: &
             if let Some(listed) = tx.get(key)?
                 && user.merge_target.is_none()
             {
-                user.consent = user.consent.intersect(decode::<UserRecord>("user", &listed)?.consent);
+                let listed: UserRecord = decode("user", &listed)?;
+                user.add_opt_outs(listed.consent, &listed.opt_out_periods);
             }
             tx.put(key.to_vec(), encode(&user));
         }

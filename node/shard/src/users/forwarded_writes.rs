@@ -14,6 +14,7 @@ use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::Result;
 use docent_types::import::UserUpdate;
 use docent_types::merge::MergeLink;
+use docent_types::opt_out_periods::OptOutPeriods;
 use docent_types::user::{Consent, UserChange};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +39,7 @@ impl UserShard {
             return Ok((UserOutcome::LinksEnded(ended), ApplyEffects::default()));
         }
 
+        let mut imported_periods = OptOutPeriods::default();
         let (account_id, change) = match command {
             UserCommand::Change { user_id, change, .. } => (user_id, change),
             // A request without any opt-out can only be an opt-in. An alias may not opt in, so the request is rejected
@@ -47,7 +49,9 @@ impl UserShard {
                     UserChange { collect: Some(true), recommend: Some(true), train: Some(true), ..Default::default() };
                 (user_id, opt_in)
             }
-            UserCommand::SetConsent { user_id, consent, .. } => (user_id, opt_out_change(consent)),
+            UserCommand::SetConsent { user_id, consent, changed_ms } => {
+                (user_id, UserChange { changed_ms, ..opt_out_change(consent) })
+            }
             UserCommand::SetBlocks { user_id, blocks, .. } if blocks.is_empty() => {
                 let unblock = self.blocks(tx, &user_id)?;
                 (user_id, UserChange { unblock, ..Default::default() })
@@ -63,11 +67,13 @@ impl UserShard {
             }
             UserCommand::ImportUsers { mut users, .. } if users.len() == 1 => {
                 let user = users.remove(0);
+                imported_periods = user.opt_out_periods;
                 let attributes = attribute_assignments(user.attributes);
                 (user.user_id, UserChange { attributes, block: user.blocks, ..opt_out_change(user.consent) })
             }
             UserCommand::ImportUpdates { mut updates, .. } if updates.len() == 1 => {
                 let UserUpdate { user, removed_attributes, .. } = updates.remove(0);
+                imported_periods = user.opt_out_periods;
                 let mut attributes: BTreeMap<_, _> = removed_attributes.into_iter().map(|name| (name, None)).collect();
                 attributes.extend(attribute_assignments(user.attributes));
                 (user.user_id, UserChange { attributes, block: user.blocks, ..opt_out_change(user.consent) })
@@ -80,7 +86,12 @@ impl UserShard {
                            GET /v1/users/{id} names as merged_into";
             return Ok((conflict(message), ApplyEffects::default()));
         }
-        self.execute(tx, log_index, UserCommand::Change { user_id: account_id, change })
+        let (outcome, effects) =
+            self.execute(tx, log_index, UserCommand::Change { user_id: account_id.clone(), change })?;
+        if outcome == UserOutcome::Done && !imported_periods.is_empty() {
+            self.update_record(tx, &account_id, |account| account.add_opt_outs(account.consent, &imported_periods))?;
+        }
+        Ok((outcome, effects))
     }
 
     fn lifts_restriction(&self, tx: &mut Transaction<'_>, account_id: &UserId, change: &UserChange) -> Result<bool> {

@@ -141,6 +141,7 @@ mod tests {
                 merged_into: None,
                 merged: Vec::new(),
                 last_erased_ms: None,
+                opt_out_periods: Default::default(),
             };
             let attribute_times_ms = BTreeMap::from([("plan".to_owned(), 10)]);
             let mut update = UserUpdate { user, removed_attributes: Vec::new(), attribute_times_ms, max_valid_time_ms };

@@ -12,6 +12,7 @@ use crate::layout::record::{
 };
 use crate::state::view::{StateView, Transaction};
 use crate::users::impressions::{ReportOutcome, add_impressions};
+use crate::users::order_lines::find_time;
 use crate::users::state_machine::UserShard;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::Result;
@@ -21,6 +22,8 @@ use docent_types::limits::{
     MAX_ATTRIBUTES, MAX_BLOCKS, MAX_MERGED_VISITORS, MAX_PENDING_MERGES, MAX_TOTAL_ATTRIBUTE_BYTES,
 };
 use docent_types::merge::{CopyProgress, MergeActivity, MergeLink, MergeState, MergeStep, VisitorState};
+use docent_types::opt_out_periods::OptOutPeriods;
+use docent_types::order_line::ORDERED_MS_KEY;
 use docent_types::user::{Consent, User};
 use docent_types::{Error, ErrorKind, EventId, UserId};
 
@@ -233,7 +236,7 @@ impl UserShard {
         }
         // The visitor's own opt-out does not remove events that were collected before it, with or without a merge.
         let keeps_events = account.consent.collect;
-        account.consent = account.consent.intersect(visitor.consent);
+        account.add_opt_outs(visitor.consent, &visitor.opt_out_periods);
         let merged_visitor = MergedVisitor { merge_id: link.merge_id, keeps_events, progress };
         account.visitors.insert(link.visitor.clone(), merged_visitor);
 
@@ -275,11 +278,15 @@ impl UserShard {
         for (offset, event) in (0u32..).zip(events) {
             let packed_id = docent_types::packed_impressions::packed_record_id(event.event_id.as_str());
             let record_id = packed_id.unwrap_or(event.event_id.as_str());
-            if !merged_visitor.keeps_events || erasures.covers(record_id, event.timestamp_ms) {
+            let record = EventRecord::from_event(event, EventSequence { log_index, offset });
+            let happened_ms = find_time(&record.context, ORDERED_MS_KEY).unwrap_or(event.timestamp_ms);
+            if !merged_visitor.keeps_events
+                || account.opt_out_periods.includes(happened_ms)
+                || erasures.covers(record_id, event.timestamp_ms)
+            {
                 merged_visitor.progress.counts.not_collected += 1;
                 continue;
             }
-            let record = EventRecord::from_event(event, EventSequence { log_index, offset });
             let event_key = key::event_from_text(&event_prefix, record_id);
             if packed_id.is_some() {
                 match add_impressions(tx, event_key, &record, &|_| false)? {
@@ -310,7 +317,7 @@ impl UserShard {
         if !visitor.is_visitor_of(link) || visitor.merged_into().is_some() {
             return Ok(UserOutcome::Done);
         }
-        let removed = self.remove_events(tx, &link.visitor)?;
+        let removed = self.remove_events(tx, &link.visitor, None)?;
         tx.delete(self.key(RecordKind::Blocks, &link.visitor));
         self.stored_recommendations(&link.visitor).expire(tx, i64::MAX)?;
         self.clear_enrollments(tx, &link.visitor)?;
@@ -322,6 +329,7 @@ impl UserShard {
         visitor.browser_usage = BrowserUsage::default();
         visitor.attribute_times_ms.clear();
         visitor.consent = Consent::default();
+        visitor.opt_out_periods = OptOutPeriods::default();
         if let Some(target) = &mut visitor.merge_target {
             target.is_committed = true;
         }
@@ -355,7 +363,7 @@ impl UserShard {
         let mut visitor = self.record_or_initial(tx, &link.visitor)?;
         if visitor.is_visitor_of(link) {
             visitor.consent = visitor.consent.intersect(consent);
-            self.erase_id(tx, &link.visitor, Some(visitor), erased_ms)?;
+            self.erase_id(tx, &link.visitor, Some(visitor), erased_ms, None)?;
             self.record_merge_activity(tx, &link.visitor)?;
         }
         Ok(UserOutcome::Done)

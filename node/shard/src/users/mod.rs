@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `state_machine` | `apply`: profiles, consent, blocks and deduplicated events |
 //! | `profiles` | reads of a user's record and blocks |
+//! | `opt_outs` | changes of consent, and the periods in which nothing is collected |
 //! | `import` | partial updates of users by imports |
 //! | [`vectors`] | the vectors that were imported for users |
 //! | `conditional_writes` | writes that need an expected revision, or must not be late |
@@ -36,6 +37,7 @@ mod forwarded_writes;
 mod import;
 mod impressions;
 pub mod merge;
+mod opt_outs;
 pub mod order_lines;
 pub mod order_owners;
 mod profiles;

@@ -5,21 +5,22 @@
 use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{EventRecord, check_stored_id, corruption_error, decode, decode_event_id, encode};
 use crate::state::view::{StateView, Transaction};
-use crate::users::erasure::read_mark;
+use crate::users::merge::conflict;
 use crate::users::order_lines::find_entry;
 use crate::users::state_machine::UserShard;
 use docent_placement::SlotHasher;
 use docent_types::codec::encoded_len;
+use docent_types::command::UserOutcome;
 use docent_types::event::Event;
 use docent_types::experiment::DEFAULT_REFUND_TYPES;
-use docent_types::limits::MAX_ERASED_EVENT_IDS;
+use docent_types::limits::MAX_IMPORTED_ERASURE_KEYS;
 use docent_types::order_line::ORDERED_MS_KEY;
 use docent_types::order_owner::{
     HeldOrder, MAX_MATCHES, NamedOrder, OrderHint, OrderHolder, OrderKey, OrderLocation, OrderRead, REPORT_WINDOW_S,
     StoredOrder,
 };
 use docent_types::{EventId, Result, Slot, UserId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 /// A response takes no further order beyond this size, and an order no further event.
@@ -48,6 +49,46 @@ pub(crate) fn register_orders(tx: &mut Transaction<'_>, hints: &[OrderHint]) {
         hint_key.extend_from_slice(&location.holder.hash.to_be_bytes());
         tx.put(hint_key, encode(is_report));
     }
+}
+
+/// Returns the hints of one slot.
+///
+/// # Errors
+/// Fails if the store cannot be read or a record is corrupt.
+pub fn slot_hints(view: &dyn StateView, slot: Slot) -> Result<Vec<OrderHint>> {
+    let prefix = key::prefix(slot, RecordKind::OrderHint);
+    let mut hints = Vec::new();
+    view.scan_prefix(&prefix, &mut |hint_key, value| {
+        hints.push(decode_hint(&hint_key[prefix.len()..], value)?);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(hints)
+}
+
+/// Returns the placement keys of the other clusters whose hints were imported. Every user shard has the same ones.
+///
+/// # Errors
+/// Fails if the store cannot be read or the record is corrupt.
+pub fn imported_placement_keys(view: &dyn StateView) -> Result<BTreeSet<[u8; 16]>> {
+    match view.get(&key::imported_placement_keys())? {
+        Some(bytes) => decode("list of imported placement keys", &bytes),
+        None => Ok(BTreeSet::new()),
+    }
+}
+
+pub(crate) fn import_placement_keys(tx: &mut Transaction<'_>, new_keys: Vec<[u8; 16]>) -> Result<UserOutcome> {
+    if new_keys.is_empty() {
+        return Ok(UserOutcome::Done);
+    }
+    let mut placement_keys = imported_placement_keys(tx)?;
+    placement_keys.extend(new_keys);
+    if placement_keys.len() > MAX_IMPORTED_ERASURE_KEYS {
+        return Ok(conflict(format!(
+            "erased orders can be imported from at most {MAX_IMPORTED_ERASURE_KEYS} clusters"
+        )));
+    }
+    tx.put(key::imported_placement_keys(), encode(&placement_keys));
+    Ok(UserOutcome::Done)
 }
 
 /// Returns the hints at and near each key. Of either kind it returns at most one more than [`MAX_MATCHES`].
@@ -127,18 +168,12 @@ impl UserShard {
                     stored.insert(order_key, order);
                 }
             }
-            let mark = read_mark(view, &key::erasure_mark(holder.slot, holder.hash))?;
+            let erasures = self.erasures_of_holder(view, holder)?;
             for read in holder_reads {
                 let order = if let Some(order) = stored.get(&read.key) {
                     HeldOrder::Stored(order.clone())
-                } else if let Some(mark) = &mark
-                    && u64::try_from(mark.erased_ms / 1_000).is_ok_and(|erased_s| erased_s >= read.ordered_s)
-                {
-                    let event_hash = self.erasure_hasher.event_hash(read.event_id.as_str());
-                    HeldOrder::Erased {
-                        has_event: mark.event_id_hashes.contains(&event_hash),
-                        lists_all_events: mark.event_id_hashes.len() < MAX_ERASED_EVENT_IDS,
-                    }
+                } else if let Some(erased) = erasures.erased_order(read) {
+                    erased
                 } else {
                     account.map_or(HeldOrder::Absent, HeldOrder::Merged)
                 };

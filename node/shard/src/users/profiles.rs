@@ -34,6 +34,7 @@ impl UserShard {
             consent: record.consent,
             blocks: self.blocks(view, user_id)?,
             events: 0,
+            opt_out_periods: record.opt_out_periods,
             merged: record.visitors.into_keys().collect(),
         }))
     }

@@ -161,7 +161,7 @@ pub(crate) fn outcome_without_ids(outcome: &UserOutcome) -> Option<UserOutcome> 
 struct UserRestrictions {
     erasures: UserErasures,
     record: UserRecord,
-    /// The prefix of the user's events, if the user has opted out of collection.
+    /// The prefix of the user's events, if the user has opted out of collection, now or earlier.
     opted_out_prefix: Option<Vec<u8>>,
 }
 
@@ -206,6 +206,7 @@ impl UserShard {
             {
                 rejected.insert(index, EventOutcome::Erased);
             } else if let Some(prefix) = &user.opted_out_prefix
+                && user.record.refuses_event(event, append.received_ms)
                 // An event that was stored before the opt-out is a duplicate, which the state machine reports.
                 // Packed impressions may have new items under a stored id.
                 && (packed_record_id(event.event_id).is_some()
@@ -225,7 +226,7 @@ impl UserShard {
         };
         let user: UserRecord = stored.unwrap_or_else(|| erasures.initial_record());
         // The consent of an alias is that of its account, which another shard knows.
-        let has_opted_out = !user.consent.collect && user.merge_target.is_none();
+        let has_opted_out = (!user.consent.collect || !user.opt_out_periods.is_empty()) && user.merge_target.is_none();
         let opted_out_prefix = has_opted_out.then(|| self.key(RecordKind::Event, user_id));
         Ok(UserRestrictions { erasures, record: user, opted_out_prefix })
     }
@@ -280,7 +281,7 @@ mod tests {
     }
 
     fn erase(user: &str) -> UserCommand {
-        UserCommand::DeleteUser { user_id: UserId::new(user).unwrap(), erased_ms: 10 }
+        UserCommand::DeleteUser { user_id: UserId::new(user).unwrap(), erased_ms: 10, max_valid_time_ms: None }
     }
 
     #[test]
@@ -312,7 +313,7 @@ mod tests {
         apply(&mut tx, erase("ann"));
         let consent = Consent { collect: false, ..Consent::default() };
         let user_id = UserId::new("ben").unwrap();
-        apply(&mut tx, UserCommand::SetConsent { user_id, consent });
+        apply(&mut tx, UserCommand::SetConsent { user_id, consent, changed_ms: None });
 
         let events = vec![event("ann", "1"), event("ben", "1"), event("ben", "2"), event("eve", "1")];
         let rejected = shard().rejected_events(&tx, &AppendView::new(&events)).unwrap();

@@ -84,7 +84,8 @@ impl UserRecommendationStore<'_> {
         let is_erased = erased_ms.is_some_and(|erased_ms| recommendation.timestamp_ms <= erased_ms);
         let has_consent =
             user.consent.collect && user.consent.recommend && (user.consent.train || !needs_train_consent);
-        Ok(has_consent && user.merged_into().is_none() && !is_erased)
+        let is_from_opt_out = user.opt_out_periods.includes(recommendation.timestamp_ms);
+        Ok(has_consent && !is_from_opt_out && user.merged_into().is_none() && !is_erased)
     }
 
     /// Stores a recommendation, evicting the user's oldest one if they have too many.

@@ -29,6 +29,9 @@ impl RestoreTarget for UserShard {
                 .is_ok_and(|vector| validate_user_vector("vector", &vector).is_ok()),
             RecordKind::Enrollments => decode::<Vec<Enrollment>>("list of enrollments", value).is_ok(),
             RecordKind::ImportedErasureKeys => decode::<Vec<[u8; 16]>>("list of erasure hash keys", value).is_ok(),
+            RecordKind::ImportedPlacementKeys => {
+                decode::<Vec<[u8; 16]>>("list of imported placement keys", value).is_ok()
+            }
             RecordKind::Results => stored_results::is_valid_record(key.suffix, value),
             RecordKind::OrderHint => {
                 decode_hint(key.suffix, value).is_ok_and(|hint| hint.location.key.slot() == key.slot)

@@ -19,7 +19,7 @@ use docent_types::event::EventOutcome;
 use docent_types::limits::{MAX_BLOCKS, MAX_ERASED_EVENT_IDS};
 use docent_types::order_line::{COMPARE_TIMES, REPLACEMENT_RULES_KEY, REVISION_KEY};
 use docent_types::packed_impressions::{PackedItem, packed_record_id};
-use docent_types::user::{User, UserChange, UserProfile, validate_blocks, validate_user_attributes};
+use docent_types::user::{Consent, User, UserChange, UserProfile, validate_blocks, validate_user_attributes};
 use docent_types::{ItemId, Keyspace, Slot, UserId};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,9 +154,11 @@ impl UserShard {
             UserCommand::ImportUsers { users, restore_deleted } => self.import_users(tx, users, restore_deleted),
             UserCommand::ImportUpdates { updates, options } => self.import_updates(tx, log_index, updates, options),
             UserCommand::PutProfiles { profiles } => self.put_profiles(tx, profiles),
-            UserCommand::SetConsent { user_id, consent } => {
-                let has_only_added_events = self.record_or_initial(tx, &user_id)?.consent == consent;
-                self.update_record(tx, &user_id, |user| user.consent = consent)?;
+            UserCommand::SetConsent { user_id, consent, changed_ms } => {
+                let mut user = self.record_or_initial(tx, &user_id)?;
+                let has_only_added_events = user.consent == consent;
+                self.change_consent(tx, &user_id, &mut user, consent, changed_ms)?;
+                tx.put(self.key(RecordKind::User, &user_id), encode(&user));
                 let effects =
                     ApplyEffects { users_changed: vec![user_id], has_only_added_events, ..ApplyEffects::default() };
                 Ok((UserOutcome::Done, effects))
@@ -164,11 +166,16 @@ impl UserShard {
             UserCommand::SetBlocks { user_id, blocks } => self.set_blocks(tx, user_id, blocks),
             UserCommand::Change { user_id, change } => self.apply_change(tx, user_id, change),
             UserCommand::DeleteEvents { user_id, events, reason } => self.delete_events(tx, user_id, events, reason),
-            UserCommand::DeleteUser { user_id, erased_ms } => self.erase_person(tx, user_id, erased_ms),
+            UserCommand::DeleteUser { user_id, erased_ms, max_valid_time_ms } => {
+                self.erase_person(tx, user_id, erased_ms, max_valid_time_ms)
+            }
             UserCommand::Merge { link, step } => self.apply_merge_step(tx, log_index, &link, step),
             UserCommand::Forwarded { links, command } => self.apply_forwarded(tx, log_index, &links, *command),
-            UserCommand::ImportErasures { marks } => {
-                let outcome = erasure::import_marks(tx, marks)?;
+            UserCommand::ImportErasures { marks, placement_keys } => {
+                let outcome = match order_owners::import_placement_keys(tx, placement_keys)? {
+                    UserOutcome::Done => erasure::import_marks(tx, marks)?,
+                    rejection => rejection,
+                };
                 Ok((outcome, ApplyEffects::default()))
             }
             UserCommand::StoreRecommendations { recommendations, schema_revision, needs_train_consent } => {
@@ -328,7 +335,7 @@ impl UserShard {
             let may_collect = if policy == AppendPolicy::FromExport {
                 state.missing_record_key.is_none()
             } else {
-                state.user.consent.collect
+                !state.user.refuses_event(&event, received_ms)
             };
             if packed_record_id(event.event_id).is_some() {
                 let outcome = if may_collect {
@@ -346,7 +353,8 @@ impl UserShard {
             record.context.retain(|(key, _)| *key != REPLACEMENT_RULES_KEY);
             if let Some(line) = line {
                 record.context.retain(|entry| *entry != (REVISION_KEY, ""));
-                if let Some(outcome) = line.apply(tx, &event_key, &record, may_collect)? {
+                // A line that is stored was collected with consent, so only an opt-out in force stops its corrections.
+                if let Some(outcome) = line.apply(tx, &event_key, &record, state.user.consent.collect)? {
                     if outcome == EventOutcome::Accepted {
                         may_have_corrections = true;
                         state.is_changed = true;
@@ -550,9 +558,9 @@ impl UserShard {
 
             if !is_known && !predates_erasure {
                 // The line is newer than the erasure, so its consent replaces the flags that the tombstone kept.
-                user.consent = imported.consent;
+                user.consent = Consent::default();
             }
-            user.consent = user.consent.intersect(imported.consent);
+            user.add_opt_outs(imported.consent, &imported.opt_out_periods);
             user.was_restored |= predates_erasure;
             user.set_attributes(imported.attributes);
             tx.put(user_key, encode(&user));
@@ -611,7 +619,9 @@ impl UserShard {
         let mut blocks = self.blocks(tx, &user_id)?;
         let mut attributes = user.attributes.clone();
         let old_consent = user.consent;
-        change.apply_to(&mut attributes, &mut user.consent);
+        let mut consent = old_consent;
+        change.apply_to(&mut attributes, &mut consent);
+        self.change_consent(tx, &user_id, &mut user, consent, change.changed_ms)?;
         user.set_attributes(attributes);
 
         let old_block_count = blocks.len();

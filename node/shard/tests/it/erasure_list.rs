@@ -35,11 +35,11 @@ impl TestShard {
     }
 
     fn erase(&mut self, user: u8, erased_ms: i64) {
-        self.apply(UserCommand::DeleteUser { user_id: user_id(user), erased_ms });
+        self.apply(UserCommand::DeleteUser { user_id: user_id(user), erased_ms, max_valid_time_ms: None });
     }
 
     fn set_consent(&mut self, user: u8, consent: Consent) {
-        self.apply(UserCommand::SetConsent { user_id: user_id(user), consent });
+        self.apply(UserCommand::SetConsent { user_id: user_id(user), consent, changed_ms: None });
     }
 
     fn merge(&mut self, visitor: u8, account: u8) {

@@ -129,7 +129,7 @@ fn an_empty_user_is_removed_unless_something_has_arrived_since_the_scan() {
     let arrivals = [
         (UserCommand::Digest, false),
         (append_command(event("2", "view", NOW_MS)), true),
-        (UserCommand::SetConsent { user_id: ann(), consent }, true),
+        (UserCommand::SetConsent { user_id: ann(), consent, changed_ms: None }, true),
         (UserCommand::SetBlocks { user_id: ann(), blocks: vec![ItemId::new("lamp").unwrap()] }, true),
     ];
     for (arrival, is_kept) in arrivals {
@@ -185,7 +185,7 @@ fn only_an_inactive_anonymous_visitor_without_orders_imports_or_experiments_expi
         (append_command(event("3", "purchase", 5)), Some(2)),
         (append_command(Event { import: Some(1), ..event("3", "impression", 5) }), Some(2)),
         (UserCommand::Enroll { user_id: ann(), enrollment }, Some(1)),
-        (UserCommand::SetConsent { user_id: ann(), consent }, Some(0)),
+        (UserCommand::SetConsent { user_id: ann(), consent, changed_ms: None }, Some(0)),
     ];
     for (other, expected) in cases {
         assert_eq!(events_after_automatic_expiry(true, other.clone()), expected, "{other:?}");

@@ -63,7 +63,7 @@ impl OneItem {
         let mut total = UndoProgress::default();
         while total.next_slot < SLOTS {
             let slots = SlotRange { first: total.next_slot, end: SLOTS };
-            let outcome = self.apply(ItemCommand::UndoImport { import, slots, is_dry_run });
+            let outcome = self.apply(ItemCommand::UndoImport { import, slots, is_dry_run, product_attribute: None });
             let ItemOutcome::Undone(step) = outcome else { panic!("{outcome:?}") };
             total.reverted += step.reverted;
             total.deleted += step.deleted;
@@ -222,6 +222,7 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_opt_out() {
                 merged_into: None,
                 merged: Vec::new(),
                 last_erased_ms: None,
+                opt_out_periods: Default::default(),
             },
             removed_attributes: Vec::new(),
             attribute_times_ms: BTreeMap::new(),
@@ -239,7 +240,7 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_opt_out() {
     let user = |state: &InMemoryView| user_shard().user(state, &user_id(0)).unwrap();
 
     let commands = [
-        UserCommand::SetConsent { user_id: user_id(0), consent: opted_out },
+        UserCommand::SetConsent { user_id: user_id(0), consent: opted_out, changed_ms: None },
         import(MERGE, "age=30 city=Bonn tier=gold"),
         import(MERGE, "age=31 tier="),
         import(MERGE, &too_many_with_one_more()),
@@ -252,7 +253,7 @@ fn a_user_update_keeps_other_attributes_and_lifts_no_opt_out() {
     apply_users(&mut state, 5, &[import(REPLACE, "age=32")], 1);
     assert_eq!(describe(&user(&state).unwrap().attributes), "age=32");
 
-    let erase = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 1 };
+    let erase = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 1, max_valid_time_ms: None };
     let outcomes = apply_users(&mut state, 6, &[erase, import(MERGE, "age=33")], 1);
     assert!(matches!(&outcomes[1].outcome, UserOutcome::Updated(outcome) if outcome.skipped == [0]));
     assert_eq!(user(&state), None);

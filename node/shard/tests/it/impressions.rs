@@ -65,7 +65,7 @@ fn a_later_report_adds_only_its_new_impressions() {
     let overfull = apply(&mut state, 4, report(1, 4..102, None)).outcome;
     assert!(matches!(overfull, UserOutcome::Events(outcomes) if matches!(outcomes[0], EventOutcome::Rejected(_))));
     let consent = Consent { collect: false, ..Consent::default() };
-    apply(&mut state, 5, UserCommand::SetConsent { user_id: user_id(0), consent });
+    apply(&mut state, 5, UserCommand::SetConsent { user_id: user_id(0), consent, changed_ms: None });
     apply(&mut state, 6, report(1, 4..5, None));
     assert_eq!(stored(&state), [(1, 1), (2, 1), (3, 2)]);
 }

@@ -79,6 +79,7 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
         }
         ItemCommand::ImportUpdates { .. }
         | ItemCommand::UndoImport { .. }
+        | ItemCommand::ImportTombstones { .. }
         | ItemCommand::ReleaseStubs { .. }
         | ItemCommand::RemoveStubs { .. } => {
             unreachable!("these commands are tested in imports.rs")
@@ -208,7 +209,7 @@ fn neither_events_nor_an_import_bring_a_deleted_item_back() {
     assert!(results[2..].iter().all(|applied| applied.effects.items_upserted.is_empty()));
     assert_eq!(all_items(&state), BTreeMap::new());
     let mut deleted = Vec::new();
-    state_machine::scan_deleted_items(&state, ALL_SLOTS, &mut |id| deleted.push(id)).unwrap();
+    state_machine::scan_deleted_items(&state, ALL_SLOTS, &mut |item| deleted.push(item.item_id)).unwrap();
     assert_eq!(deleted, [item_id(1)]);
     for recreate in [put("c"), import("d", true)] {
         let results = apply_items(&mut state, &[recreate, delete()], 1);

@@ -46,7 +46,7 @@ fn merge(state: &mut InMemoryView) -> MergeCounts {
 
 #[test]
 fn only_the_accounts_opt_out_or_erasure_drops_a_visitors_events() {
-    let opt_out = |user| UserCommand::SetConsent { user_id: user_id(user), consent: NO_COLLECTION };
+    let opt_out = |user| UserCommand::SetConsent { user_id: user_id(user), consent: NO_COLLECTION, changed_ms: None };
     for (before, copied) in
         [(opt_out(VISITOR), 1), (opt_out(ACCOUNT), 0), (erase(ACCOUNT, 5), 0), (erase(ACCOUNT, 4), 1)]
     {
@@ -88,7 +88,7 @@ fn a_merge_that_would_drop_a_block_is_rejected_and_changes_neither_user() {
 fn exported_mark() -> ErasureMark {
     let mut state = InMemoryView::default();
     apply(&mut state, UserCommand::Append { events: vec![event(0, 1, 1, 0, None, 1)], received_ms: 1 });
-    apply(&mut state, UserCommand::SetConsent { user_id: user_id(0), consent: NO_COLLECTION });
+    apply(&mut state, UserCommand::SetConsent { user_id: user_id(0), consent: NO_COLLECTION, changed_ms: None });
     apply(&mut state, erase(0, 5));
     let slot = hasher().slot(user_id(0).as_str());
     user_shard().own_erasure_marks(&state, slot).unwrap().remove(0)
@@ -102,7 +102,9 @@ fn an_imported_mark_applies_under_another_placement_key() {
     let other_cluster = UserShard::new(SlotHasher::new(&[9; 16]));
     let empty = InMemoryView::default();
     let mut tx = Transaction::new(&empty);
-    other_cluster.apply(&mut tx, 1, UserCommand::ImportErasures { marks: vec![mark] }).unwrap();
+    other_cluster
+        .apply(&mut tx, 1, UserCommand::ImportErasures { marks: vec![mark], placement_keys: Vec::new() })
+        .unwrap();
     let old = event(0, 2, 1, 0, None, 5);
     let repeated = event(0, 1, 1, 0, None, 6);
     let new = event(0, 3, 1, 0, None, 6);
@@ -118,6 +120,6 @@ fn marks_from_too_many_clusters_are_all_rejected() {
     let mark = exported_mark();
     let marks = (0..=MAX_IMPORTED_ERASURE_KEYS as u8).map(|byte| ErasureMark { hash_key: [byte; 16], ..mark.clone() });
     let mut state = InMemoryView::default();
-    let outcome = apply(&mut state, UserCommand::ImportErasures { marks: marks.collect() });
+    let outcome = apply(&mut state, UserCommand::ImportErasures { marks: marks.collect(), placement_keys: Vec::new() });
     assert!(matches!(outcome, UserOutcome::Rejected(_)) && state.is_empty(), "{outcome:?}");
 }

@@ -230,7 +230,7 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
     });
     let consent = (any::<u8>(), any::<[bool; 3]>()).prop_map(|(user, [collect, recommend, train])| {
         let consent = Consent { collect, recommend, train };
-        UserCommand::SetConsent { user_id: user_id(user), consent }
+        UserCommand::SetConsent { user_id: user_id(user), consent, changed_ms: None }
     });
     let blocks = (any::<u8>(), proptest::collection::vec(0u8..8, 0..4)).prop_map(|(user, blocks)| {
         let blocks = blocks.into_iter().map(item_id).collect();
@@ -241,7 +241,7 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
     let change = (any::<u8>(), value, any::<[Option<bool>; 3]>(), items(), items()).prop_map(
         |(user, value, [collect, recommend, train], block, unblock)| {
             let attributes = BTreeMap::from([("k".to_owned(), value)]);
-            let change = UserChange { attributes, collect, recommend, train, block, unblock };
+            let change = UserChange { attributes, collect, recommend, train, block, unblock, changed_ms: None };
             UserCommand::Change { user_id: user_id(user), change }
         },
     );
@@ -268,6 +268,7 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
             merged_into: None,
             merged: Vec::new(),
             last_erased_ms: None,
+            opt_out_periods: Default::default(),
         };
         UserCommand::ImportUsers { users: users.into_iter().map(to_user).collect(), restore_deleted }
     });
@@ -287,5 +288,5 @@ pub(crate) fn any_command() -> impl Strategy<Value = UserCommand> {
 }
 
 pub(crate) fn erase(user: u8, erased_ms: i64) -> UserCommand {
-    UserCommand::DeleteUser { user_id: user_id(user), erased_ms }
+    UserCommand::DeleteUser { user_id: user_id(user), erased_ms, max_valid_time_ms: None }
 }

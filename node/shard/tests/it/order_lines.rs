@@ -62,7 +62,12 @@ fn an_older_revision_neither_replaces_nor_removes_nor_revives_a_line() {
 #[test]
 fn an_erasure_covers_a_line_that_is_cancelled_later_or_has_no_time() {
     let mut state = InMemoryView::default();
-    apply_users(&mut state, 1, &[UserCommand::DeleteUser { user_id: user_id(1), erased_ms: 50 }], 1);
+    apply_users(
+        &mut state,
+        1,
+        &[UserCommand::DeleteUser { user_id: user_id(1), erased_ms: 50, max_valid_time_ms: None }],
+        1,
+    );
     let lines = vec![with(line(1, ""), ORDERED_MS_KEY, "40"), with(line(1, ""), UNDATED_KEY, "1"), line(1, "")];
     assert_eq!(send(&mut state, lines), [Erased, Erased, Accepted]);
 }
@@ -72,7 +77,7 @@ fn after_an_opt_out_a_line_can_be_removed_but_not_changed() {
     let mut state = InMemoryView::default();
     send(&mut state, vec![line(1, "")]);
     let consent = Consent { collect: false, ..Consent::default() };
-    apply_users(&mut state, 2, &[UserCommand::SetConsent { user_id: user_id(1), consent }], 1);
+    apply_users(&mut state, 2, &[UserCommand::SetConsent { user_id: user_id(1), consent, changed_ms: None }], 1);
     assert_eq!(send(&mut state, vec![line(2, ""), removal(""), line(1, "")]), [NotCollected, Accepted, NotCollected]);
 }
 

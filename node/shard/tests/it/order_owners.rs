@@ -47,7 +47,7 @@ fn an_order_is_found_with_its_refund_and_a_page_claims_none() {
 #[test]
 fn an_order_is_erased_only_if_its_holder_was_erased_after_it() {
     let mut state = InMemoryView::default();
-    let erase = |erased_ms| UserCommand::DeleteUser { user_id: user_id(1), erased_ms };
+    let erase = |erased_ms| UserCommand::DeleteUser { user_id: user_id(1), erased_ms, max_valid_time_ms: None };
     apply_users(&mut state, 1, &[register(1)], 1);
     assert_eq!(find_order(&state, 7), [HeldOrder::Absent]);
     apply_users(&mut state, 2, &[erase(6_000)], 1);

@@ -30,7 +30,7 @@ fn store(timestamps: impl IntoIterator<Item = i64>) -> UserCommand {
 
 fn consent(collect: bool, recommend: bool) -> UserCommand {
     let consent = Consent { collect, recommend, train: true };
-    UserCommand::SetConsent { user_id: user_id(0), consent }
+    UserCommand::SetConsent { user_id: user_id(0), consent, changed_ms: None }
 }
 
 /// Returns the state after creating the user and applying `commands`.
@@ -65,7 +65,7 @@ fn expired_recommendations_leave_no_record() {
 
 #[test]
 fn a_recommendation_in_flight_is_dropped_after_an_erasure_or_opt_out() {
-    let erase = || UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 5 };
+    let erase = || UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 5, max_valid_time_ms: None };
     assert_eq!(state_after(&[store([1]), erase(), store([4, 6])]), state_after(&[erase()]));
     assert_eq!(stored_timestamps(&state_after(&[erase(), consent(true, true), store([4, 6])])), [6]);
     for opt_out in [consent(false, true), consent(true, false)] {
@@ -87,7 +87,7 @@ fn stored_recommendations_are_compared_between_replicas_but_not_backed_up() {
 fn a_list_that_is_stored_only_for_learning_needs_the_consent_to_training() {
     for (train, expected) in [(true, vec![2, 1]), (false, vec![1])] {
         let consent = Consent { collect: true, recommend: true, train };
-        let set_consent = UserCommand::SetConsent { user_id: user_id(0), consent };
+        let set_consent = UserCommand::SetConsent { user_id: user_id(0), consent, changed_ms: None };
         let recommendations = vec![(user_id(0), recommendation(2))];
         let store_for_learning =
             UserCommand::StoreRecommendations { recommendations, schema_revision: 2, needs_train_consent: true };

@@ -38,7 +38,7 @@ fn last_outcomes(commands: &[UserCommand]) -> Vec<EventOutcome> {
 
 #[test]
 fn an_erasure_covers_undated_rows_and_the_command_of_0_2_0_keeps_its_effect() {
-    let erasure = UserCommand::DeleteUser { user_id: user_id(1), erased_ms: 50 };
+    let erasure = UserCommand::DeleteUser { user_id: user_id(1), erased_ms: 50, max_valid_time_ms: None };
     let events = vec![undated_row(1, 1, 90), row(2, 1, 90)];
     assert_eq!(last_outcomes(&[erasure.clone(), read_source(events.clone())]), [Erased, Accepted]);
     assert_eq!(last_outcomes(&[erasure, UserCommand::Append { events, received_ms: 95 }]), [Accepted, Accepted]);

@@ -105,9 +105,9 @@ fn some_users() -> InMemoryView {
     let consent = Consent { train: false, ..Consent::default() };
     let commands = [
         append((0..40).map(|i| event(i, i, i, i, None, i64::from(i))).collect()),
-        UserCommand::SetConsent { user_id: user_id(1), consent },
+        UserCommand::SetConsent { user_id: user_id(1), consent, changed_ms: None },
         UserCommand::SetBlocks { user_id: user_id(2), blocks: vec![item_id(3)] },
-        UserCommand::DeleteUser { user_id: user_id(4), erased_ms: 99 },
+        UserCommand::DeleteUser { user_id: user_id(4), erased_ms: 99, max_valid_time_ms: None },
     ];
     apply_users(&mut state, 100, &commands, 2);
     state
@@ -138,7 +138,7 @@ fn while_a_shard_is_being_restored_every_other_write_is_rejected() {
         append(vec![event(1, 1, 1, 1, None, 1)]),
         UserCommand::PutProfiles { profiles: Vec::new() },
         UserCommand::SetBlocks { user_id: user_id(1), blocks: Vec::new() },
-        UserCommand::DeleteUser { user_id: user_id(1), erased_ms: 99 },
+        UserCommand::DeleteUser { user_id: user_id(1), erased_ms: 99, max_valid_time_ms: None },
     ] {
         assert_eq!(apply_user_command(&mut state, 2, command), UserOutcome::Restoring);
     }
@@ -300,7 +300,7 @@ proptest! {
     ) {
         let mut source = InMemoryView::default();
         let mut commands: Vec<UserCommand> = batches.into_iter().map(append).collect();
-        commands.push(UserCommand::DeleteUser { user_id: user_id(erased), erased_ms: 4 });
+        commands.push(UserCommand::DeleteUser { user_id: user_id(erased), erased_ms: 4, max_valid_time_ms: None });
         let profile = UserProfile { user_id: user_id(erased.wrapping_add(1)), attributes: BTreeMap::from([("k".into(), "v".into())]) };
         commands.push(UserCommand::PutProfiles { profiles: vec![profile] });
         apply_users(&mut source, 10, &commands, 3);

@@ -78,7 +78,7 @@ fn append(events: Vec<Event>) -> UserCommand {
 }
 
 fn any_write() -> impl Strategy<Value = UserCommand> {
-    let erase = |user: u8| UserCommand::DeleteUser { user_id: user_id(user), erased_ms: 0 };
+    let erase = |user: u8| UserCommand::DeleteUser { user_id: user_id(user), erased_ms: 0, max_valid_time_ms: None };
     prop_oneof![4 => proptest::collection::vec(any_event(), 1..5).prop_map(append), 1 => any::<u8>().prop_map(erase)]
 }
 

@@ -273,7 +273,7 @@ fn view(id: u8, item: u8, timestamp_ms: i64) -> Event {
 
 fn consent(user: u8, collect: bool, train: bool) -> UserCommand {
     let consent = Consent { collect, recommend: true, train };
-    UserCommand::SetConsent { user_id: user_id(user), consent }
+    UserCommand::SetConsent { user_id: user_id(user), consent, changed_ms: None }
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn corrections_and_erasures_are_not_reported_as_added_events() {
     let commands = [
         append(vec![view(1, 1, 1)]),
         UserCommand::ReplaceEvents { events: vec![view(1, 1, 1)] },
-        UserCommand::DeleteUser { user_id: user_id(1), erased_ms: 10 },
+        UserCommand::DeleteUser { user_id: user_id(1), erased_ms: 10, max_valid_time_ms: None },
     ];
     let results = apply_users(&mut InMemoryView::default(), 1, &commands, 1);
     let has_only_added: Vec<bool> = results.iter().map(|result| result.effects.has_only_added_events).collect();
@@ -378,7 +378,7 @@ fn the_training_scan_separates_users_of_one_slot() {
     for user in [&same_slot[1], &same_slot[2], &same_slot[5]] {
         let user_id = event_for(user).user_id;
         let consent = Consent { train: false, ..Consent::default() };
-        commands.push(UserCommand::SetConsent { user_id, consent });
+        commands.push(UserCommand::SetConsent { user_id, consent, changed_ms: None });
     }
     let mut state = InMemoryView::default();
     apply_users(&mut state, 1, &commands, 1);
@@ -483,6 +483,7 @@ fn an_import_skips_erased_users_unless_it_is_told_to_restore_them() {
             merged_into: None,
             merged: Vec::new(),
             last_erased_ms: None,
+            opt_out_periods: Default::default(),
         };
         UserCommand::ImportUsers { users: vec![user(0), user(1)], restore_deleted }
     };
@@ -569,7 +570,7 @@ fn without_a_leader_a_pending_block_applies_and_a_pending_unblock_does_not() {
     let set_blocks = |user, item| UserCommand::SetBlocks { user_id: user_id(user), blocks: vec![item_id(item)] };
     let mut state = InMemoryView::default();
     apply_users(&mut state, 1, &[set_blocks(0, 1)], 1);
-    let erase = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 0 };
+    let erase = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 0, max_valid_time_ms: None };
     let pending = vec![(2, set_blocks(0, 2)), (3, set_blocks(1, 3)), (4, erase)];
     let possible = user_shard().possible_blocks(&state, &user_id(0), pending).unwrap();
     assert_eq!(possible.items, [item_id(1), item_id(2)].into());

@@ -80,7 +80,7 @@ fn with_variants(item_ids: &[ItemId], directory: &ProductDirectory) -> HistoryIt
     let mut seen_products = BTreeSet::new();
     let variants = item_ids
         .iter()
-        .map(|item_id| directory.product_id(item_id))
+        .map(|item_id| directory.last_product_id(item_id))
         .filter(|product_id| seen_products.insert(product_id.clone()))
         .flat_map(|product_id| directory.variant_ids(&product_id));
     HistoryItems::bounded(item_ids.iter().cloned().chain(variants))

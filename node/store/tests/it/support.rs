@@ -75,10 +75,10 @@ pub(crate) fn sample_log(commands: u64) -> Vec<UserCommand> {
         import: None,
     };
     let command = |i: u64| match i % 9 {
-        7 => UserCommand::DeleteUser { user_id: user_id(i), erased_ms: i as i64 },
+        7 => UserCommand::DeleteUser { user_id: user_id(i), erased_ms: i as i64, max_valid_time_ms: None },
         8 => {
             let consent = Consent { collect: i.is_multiple_of(2), ..Consent::default() };
-            UserCommand::SetConsent { user_id: user_id(i), consent }
+            UserCommand::SetConsent { user_id: user_id(i), consent, changed_ms: None }
         }
         _ => UserCommand::Append { events: (0..20).map(|j| event(i, j)).collect(), received_ms: 0 },
     };

@@ -61,6 +61,7 @@ pub fn user_columns() -> Vec<Column<User>> {
         Column::new("merged_into", Text(|user| non_empty(&user.merged_into))),
         Column::new("merged", TextList(|user| &user.merged)),
         Column::new("last_erased_ms", Timestamp(|user| user.last_erased_ms)),
+        Column::new("opt_out_periods", TextList(|user| &user.opt_out_periods)),
     ]
 }
 

@@ -8,7 +8,7 @@ use crate::import::bucket_files::input_path;
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
-use crate::{erasures, output, settings_file};
+use crate::{deleted_items, erasures, output, settings_file};
 use docent_backup::{scenarios, schedules, schema};
 use docent_ingest::entities::{self, EntityReadOptions};
 use docent_ingest::events::{EventDefaults, JsonlEventSource};
@@ -38,9 +38,9 @@ pub(super) async fn import(
     let users = open_data_file(dir, &format.file_name(export::USERS_TABLE))?;
     let items = open_data_file(dir, &format.file_name(export::ITEMS_TABLE))?;
     let events = open_data_file(dir, &format.file_name(export::EVENTS_TABLE))?;
-    let has_stores_file = exists(&dir.join(export::STORES_FILE))?;
-    let stores = has_stores_file.then(|| open_data_file(dir, export::STORES_FILE)).transpose()?;
-    let stores = stores.filter(|file| file.size_bytes() > 0);
+    let stores = open_unless_empty(dir, export::STORES_FILE)?;
+    let deleted_items = open_unless_empty(dir, export::DELETED_ITEMS_FILE)?;
+    let erased_orders = open_unless_empty(dir, export::ERASED_ORDERS_FILE)?;
     let saved_schedules = read_schedules(&dir.join(export::SCHEDULES_FILE))?;
     let manifest = ExportManifest::read(dir)?;
     let erasures_file = dir.join(export::ERASURES_FILE);
@@ -55,9 +55,16 @@ pub(super) async fn import(
     } else if let Some(erasures) = &erasures {
         let data_key = manifest.map(|manifest| manifest.data_key_fingerprint).unwrap_or_default();
         import_erasures(target, erasures, &data_key, report).await?;
+        if let Some(erased_orders) = &erased_orders {
+            erasures::import_orders(target.cluster, erased_orders, &data_key, target.is_dry_run).await?;
+        }
     } else {
         let warning = "erasures and the opt-outs of erased users are not imported";
         report.add_plan_notes(vec![format!("{erasures_file} is missing: {warning}")]);
+    }
+
+    if let Some(deleted_items) = &deleted_items {
+        deleted_items::import(target.cluster, deleted_items, target.is_dry_run).await?;
     }
 
     register_import(target).await?;
@@ -127,6 +134,12 @@ fn exists(file: &Location) -> Result<bool> {
 fn open_data_file(dir: &Location, name: &str) -> Result<InputFile> {
     let hint = "name a directory that `docent export all` has finished; nothing was sent";
     Ok(InputFile::open_or_empty(&input_path(&dir.join(name))).map_err(|error| error.with_hint(hint))?)
+}
+
+/// Opens a file that exports of earlier versions lack. Returns `None` if it is missing or empty.
+fn open_unless_empty(dir: &Location, name: &str) -> Result<Option<InputFile>> {
+    let file = exists(&dir.join(name))?.then(|| open_data_file(dir, name)).transpose()?;
+    Ok(file.filter(|file| file.size_bytes() > 0))
 }
 
 async fn import_scenarios(target: &ImportTarget<'_>, file: &Location) -> Result<()> {

@@ -18,6 +18,7 @@ use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::import::{UpdateOptions, UserUpdate};
 use docent_types::limits::{MAX_ATTRIBUTES, MAX_FUTURE_MS};
+use docent_types::opt_out_periods::OptOutPeriods;
 use docent_types::user::{Consent, User};
 use docent_types::{ErrorKind, Result, UserId};
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ struct StoredIdentity {
     consent: Consent,
     /// The time of the latest erasure, in milliseconds since 1970.
     last_erased_ms: Option<i64>,
+    opt_out_periods: OptOutPeriods,
 }
 
 impl StoredIdentity {
@@ -195,7 +197,7 @@ impl CollectorHandlers<'_> {
         for &update in updates {
             if stored.was_erased_since(update.timestamp_ms) {
                 unapplied.push(UnappliedCall::for_traits(update, UnusedReason::Erased));
-            } else if !stored.consent.collect {
+            } else if !stored.consent.collect || stored.opt_out_periods.includes(update.timestamp_ms) {
                 unapplied.push(UnappliedCall::for_traits(update, UnusedReason::NotCollected));
             } else {
                 let count = apply_changes(update, &mut attributes);
@@ -252,13 +254,14 @@ impl CollectorHandlers<'_> {
             erasures = records.erasures;
         }
         Ok(match user {
-            Some(User { attributes, consent, last_erased_ms, .. }) => {
-                StoredIdentity { attributes: Some(attributes), consent, last_erased_ms }
+            Some(User { attributes, consent, last_erased_ms, opt_out_periods, .. }) => {
+                StoredIdentity { attributes: Some(attributes), consent, last_erased_ms, opt_out_periods }
             }
             None => StoredIdentity {
                 attributes: None,
                 consent: erasures.iter().map(|erasure| erasure.consent).fold(Consent::default(), Consent::intersect),
                 last_erased_ms: erasures.iter().map(|erasure| erasure.erased_ms).max(),
+                opt_out_periods: OptOutPeriods::default(),
             },
         })
     }
@@ -312,6 +315,7 @@ fn to_user_update(
         merged_into: None,
         merged: Vec::new(),
         last_erased_ms: stored.last_erased_ms,
+        opt_out_periods: OptOutPeriods::default(),
     };
     Some(UserUpdate { user, removed_attributes, attribute_times_ms: BTreeMap::new(), max_valid_time_ms: None })
 }

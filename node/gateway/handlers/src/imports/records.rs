@@ -1,10 +1,12 @@
 //! Imports the complete items, users and erasures of an export.
 
 use super::ImportHandlers;
+use bytes::Bytes;
 use docent_api::operations::Operation;
 use docent_gateway::data::items::ItemAccess;
 use docent_gateway::data::merge::ClusterUserShards;
 use docent_gateway::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
+use docent_gateway::data::order_directory;
 use docent_gateway::data::repeated_ids;
 use docent_gateway::data::users::UserAccess;
 use docent_gateway::identity::pseudonyms::for_field;
@@ -13,13 +15,16 @@ use docent_gateway::routing::concurrent::try_join_all;
 use docent_gateway::routing::metadata_view::MetadataView;
 use docent_gateway::routing::splits::{WrittenProposal, retry_after_splits};
 use docent_runtime::Deadline;
+use docent_security::backup_key::PageContext;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::event::validate_timestamp;
-use docent_types::item::ItemState;
+use docent_types::item::{DeletedItem, ItemState};
 use docent_types::merge::ErasureMark;
+use docent_types::order_owner::OrderHintPage;
 use docent_types::pseudonym::DataKeyFingerprint;
+use docent_types::upgrade::Feature;
 use docent_types::user::{Consent, User};
-use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, UserId};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, UserId, codec};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,14 +36,20 @@ impl<'a> ImportHandlers<'a> {
     /// cluster and `restore_deleted` is false.
     ///
     /// An item that is taken down in either cluster stays taken down. Attributes are not checked against the schema,
-    /// because they may predate it.
+    /// because they may predate it. Those of `deleted_items` that do not exist here get their tombstones.
     ///
     /// # Errors
     /// The same as `ItemHandlers::put_items`, or `Unknown` if a replica did not apply a take-down in time. It is safe
     /// to retry the whole batch.
-    pub fn import_items(self, mut items: Vec<ItemState>, restore_deleted: bool) -> BoxFuture<'a, Result<Vec<ItemId>>> {
+    pub fn import_items(
+        self,
+        mut items: Vec<ItemState>,
+        deleted_items: Vec<DeletedItem>,
+        restore_deleted: bool,
+    ) -> BoxFuture<'a, Result<Vec<ItemId>>> {
         let work = async move {
             batch::check_size("items", items.len())?;
+            batch::check_size("deleted_items", deleted_items.len())?;
             let view = self.gateway.metadata_view()?;
             let deadline = self.gateway.write_deadline();
             let mut ids = self.gateway.id_translator();
@@ -53,9 +64,24 @@ impl<'a> ImportHandlers<'a> {
                 .gateway
                 .write_in_proposals(Keyspace::Items, items, |state| state.item.item_id.as_str(), write)
                 .await?;
+            self.import_tombstones(deleted_items, deadline).await?;
             Ok(skipped.concat())
         };
         self.gateway.admit(Operation::ImportItems, work)
+    }
+
+    async fn import_tombstones(self, items: Vec<DeletedItem>, deadline: Deadline) -> Result<()> {
+        if items.is_empty() {
+            return Ok(());
+        }
+        let format = Feature::DeletedVariantProducts.format();
+        self.gateway.newest_metadata().require_format(format, "importing deleted items")?;
+        let write = |shard, items| async move {
+            let command = ItemCommand::ImportTombstones { items };
+            ItemAccess::new(self.gateway).write_items_idempotently(shard, command, deadline).await?;
+            Ok(WrittenProposal::whole(()))
+        };
+        self.gateway.write_in_proposals(Keyspace::Items, items, |item| item.item_id.as_str(), write).await.map(drop)
     }
 
     /// Imports one proposal of items, and returns the ids of those that were skipped.
@@ -105,6 +131,7 @@ impl<'a> ImportHandlers<'a> {
                 for (index, user) in users.iter_mut().enumerate() {
                     ids.identify_imported_user(user)
                         .and_then(|()| user.validate())
+                        .and_then(|()| user.opt_out_periods.validate(self.gateway.event_time_ms()))
                         .map_err(|error| error.with_field_prefix(&format!("users[{index}]")))?;
                     if let Some(account) = &user.merged_into {
                         accounts_by_alias.insert(user.user_id.clone(), account.clone());
@@ -141,7 +168,7 @@ impl<'a> ImportHandlers<'a> {
         let mut has_opt_out = false;
         for user in users {
             overrides_erasure |= user.last_erased_ms.is_some();
-            has_opt_out |= user.consent != Consent::default();
+            has_opt_out |= user.consent != Consent::default() || !user.opt_out_periods.is_empty();
         }
         if overrides_erasure {
             self.gateway.principal().authorize(Operation::OverrideConsent)?;
@@ -221,12 +248,18 @@ impl<'a> ImportHandlers<'a> {
         }
     }
 
-    /// Applies another cluster's erasures to the ids that this cluster does not know yet.
+    /// Applies another cluster's erasures to the ids that this cluster does not know yet. `erased_orders` are
+    /// pages of `ExportHandlers::export_erased_orders`, whose orders are then rejected under any user.
     ///
     /// # Errors
     /// `Conflict` unless `source_key` names this cluster's data key, because the marks hash pseudonyms. `Invalid` for
-    /// more than 10,000 marks or a time in the future; any error from the shards. It is safe to retry.
-    pub fn import_erasures(self, marks: Vec<ErasureMark>, source_key: DataKeyFingerprint) -> BoxFuture<'a, Result<()>> {
+    /// more than 10,000 marks, a time in the future or an altered page; any error from the shards. It is safe to retry.
+    pub fn import_erasures(
+        self,
+        marks: Vec<ErasureMark>,
+        erased_orders: Vec<Bytes>,
+        source_key: DataKeyFingerprint,
+    ) -> BoxFuture<'a, Result<()>> {
         let work = async move {
             let own_key = self.gateway.pseudonym_fingerprint();
             if source_key != own_key {
@@ -244,16 +277,47 @@ impl<'a> ImportHandlers<'a> {
             let deadline = self.gateway.write_deadline();
             for marks in batch::split_into_proposals(marks) {
                 // An erasure mark holds only a hash of the id, so its shard is unknown and every shard gets it.
-                let command = UserCommand::ImportErasures { marks };
-                for outcome in retry_after_splits(|| self.write_all_user_shards(&command, deadline)).await? {
-                    if let UserOutcome::Rejected(error) = outcome {
-                        return Err(error);
-                    }
-                }
+                let command = UserCommand::ImportErasures { marks, placement_keys: Vec::new() };
+                self.apply_on_all_user_shards(&command, deadline).await?;
             }
-            Ok(())
+            self.import_erased_orders(&erased_orders, deadline).await
         };
         self.gateway.admit(Operation::ImportErasures, work)
+    }
+
+    async fn import_erased_orders(self, sealed_pages: &[Bytes], deadline: Deadline) -> Result<()> {
+        if sealed_pages.is_empty() {
+            return Ok(());
+        }
+        let view = self.gateway.metadata_view()?;
+        view.cluster_metadata.require_format(Feature::ErasedOrderExports.format(), "importing erased orders")?;
+        let key = self.gateway.backup_key();
+        let mut hints = BTreeSet::new();
+        let mut placement_keys = BTreeSet::new();
+        for sealed in sealed_pages {
+            let plain = key
+                .open(PageContext::ErasedOrders, sealed)
+                .map_err(|error| Error::invalid("erased_orders", error.message))?;
+            let page: OrderHintPage = codec::decode("a page of erased orders", &plain)?;
+            hints.extend(page.hints);
+            placement_keys.extend(page.placement_keys);
+        }
+        placement_keys.remove(&view.hasher().key());
+
+        let placement_keys = placement_keys.into_iter().collect();
+        let command = UserCommand::ImportErasures { marks: Vec::new(), placement_keys };
+        self.apply_on_all_user_shards(&command, deadline).await?;
+        order_directory::register(self.gateway, hints, deadline).await
+    }
+
+    /// Fails if any shard rejects the command.
+    async fn apply_on_all_user_shards(self, command: &UserCommand, deadline: Deadline) -> Result<()> {
+        for outcome in retry_after_splits(|| self.write_all_user_shards(command, deadline)).await? {
+            if let UserOutcome::Rejected(error) = outcome {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     async fn write_all_user_shards(self, command: &UserCommand, deadline: Deadline) -> Result<Vec<UserOutcome>> {

@@ -190,7 +190,7 @@ impl<'a> ImportHandlers<'a> {
         let may_be_whole_file = file.size_bytes <= data.len() as u64;
         self.reserve_for_rows(&data, may_be_whole_file).await?;
         let schema = self.gateway.current_schema();
-        let now_ms = self.gateway.clock().now_ms();
+        let now_ms = self.gateway.event_time_ms();
         block_in_place_if(true, || inspect_upload(file, options, decode_data(&data)?.into(), &schema, now_ms))
     }
 
@@ -209,7 +209,7 @@ impl<'a> ImportHandlers<'a> {
         self.reserve_for_rows(&request.data, cursor.reader.needs_whole_file()).await?;
         warnings.record_all(std::mem::take(&mut cursor.warnings));
         let schema = self.gateway.current_schema();
-        let now_ms = self.gateway.clock().now_ms();
+        let now_ms = self.gateway.event_time_ms();
         let rows = block_in_place_if(true, || {
             cursor.reader.read_chunk(&decode_data(&request.data)?, &schema, now_ms, warnings)
         })?;

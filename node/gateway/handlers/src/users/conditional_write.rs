@@ -39,6 +39,7 @@ impl DesiredUserState {
             train: self.consent.map(|consent| consent.train),
             unblock: user.blocks.into_iter().filter(|item| !retained_blocks.contains(item)).collect(),
             block: blocks,
+            changed_ms: None,
         }
     }
 }
@@ -65,6 +66,7 @@ impl<'a> UserHandlers<'a> {
     /// can exceed the limits of a user. The shard validates the resulting user instead.
     async fn write_user_if_revision(self, user_id: UserId, change: UserChange, revision: u64) -> Result<()> {
         self.authorize_consent_change(&change)?;
+        let change = self.with_time_of_consent_change(&change).await;
         let command_for = |target: &UserId| {
             if *target != user_id {
                 let message = "a conditional write is not possible under an alias; use the account that \

@@ -216,8 +216,9 @@ impl EventIngester<'_> {
         let view = self.gateway.metadata_view()?;
         let groups = group_orders(&view, events, mode);
         let batch_locations: BTreeSet<OrderLocation> = groups.iter().map(|group| group.location).collect();
-        let keys: BTreeSet<OrderKey> = groups.iter().map(|group| group.location.key).collect();
-        let matches = order_directory::search(self.gateway, keys, deadline).await?;
+        let orders: Vec<NamedOrder<'_>> =
+            groups.iter().filter_map(|group| NamedOrder::from_event(&events[group.positions[0]].1)).collect();
+        let matches = order_directory::search(self.gateway, &orders, deadline).await?;
 
         // The second round reads the accounts of the holders that have turned out to be aliases.
         let mut held = HeldOrders::new();

@@ -113,7 +113,7 @@ impl ModelOperation {
                 protocol::write_to_person(shards, &user_id(id), &command).await?;
             }
             Erase(id) => {
-                protocol::erase_person(shards, &user_id(id), ERASURE_MS).await?;
+                protocol::erase_person(shards, &user_id(id), ERASURE_MS, None).await?;
             }
             Snapshot => {
                 let pin = SnapshotStep::Pin { lifetime_ms: 0 };

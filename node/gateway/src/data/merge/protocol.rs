@@ -207,12 +207,18 @@ fn is_redirected(outcome: &UserOutcome) -> bool {
     }
 }
 
-/// Erases a person under all of their ids, given any one of them. Returns false if nothing was stored.
+/// Erases a person under all of their ids, given any one of them. Returns false if nothing was stored. The
+/// times are those of [`UserCommand::DeleteUser`].
 ///
 /// # Errors
 /// `Unknown` if the erasure may have begun. The account's shard leader then finishes it.
-pub async fn erase_person(shards: &impl UserShards, user_id: &UserId, erased_ms: i64) -> Result<bool> {
-    let erase = |id: &UserId| Ok(UserCommand::DeleteUser { user_id: id.clone(), erased_ms });
+pub async fn erase_person(
+    shards: &impl UserShards,
+    user_id: &UserId,
+    erased_ms: i64,
+    max_valid_time_ms: Option<i64>,
+) -> Result<bool> {
+    let erase = |id: &UserId| Ok(UserCommand::DeleteUser { user_id: id.clone(), erased_ms, max_valid_time_ms });
     let write = write_to_person(shards, user_id, &erase).await?;
     match write.outcome {
         UserOutcome::Done => Ok(true),

@@ -141,6 +141,7 @@ fn to_user_change(change: UserChange) -> Result<user::UserChange, Error> {
         train: consent.train,
         block: parse_item_ids("block", block)?,
         unblock: parse_item_ids("unblock", unblock)?,
+        changed_ms: None,
     })
 }
 

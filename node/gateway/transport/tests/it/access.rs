@@ -185,6 +185,7 @@ async fn an_import_needs_the_role_for_personal_data_to_override_an_erasure() {
         merged_into: None,
         merged: Vec::new(),
         last_erased_ms: None,
+        opt_out_periods: Default::default(),
     };
     let newer_than_any_erasure = User { last_erased_ms: Some(i64::MAX), ..user.clone() };
     for (user, restore_deleted) in [(user, true), (newer_than_any_erasure, false)] {

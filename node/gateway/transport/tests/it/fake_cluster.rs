@@ -335,6 +335,7 @@ fn to_user(user_id: &UserId, state: &UserState) -> User {
         merged_into: state.merged_into.as_ref().map(stored_user_id),
         merged: Vec::new(),
         last_erased_ms: None,
+        opt_out_periods: Default::default(),
     }
 }
 
@@ -717,6 +718,8 @@ impl FakeClusterState {
             | ExportKind::State
             | ExportKind::Erasures
             | ExportKind::StoreRows
+            | ExportKind::OrderHints
+            | ExportKind::DeletedItems
             | ExportKind::StoredRecommendations { .. }
             | ExportKind::ErasureList => Vec::new(),
         })

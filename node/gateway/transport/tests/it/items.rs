@@ -89,8 +89,8 @@ async fn an_imported_take_down_is_not_acknowledged_while_a_replica_may_show_the_
         events: 9,
         ..item::ItemState::new(item::Item::stub(item_id("i1")), is_taken_down)
     };
-    fake.gateway().imports().import_items(vec![state(false)], false).await.unwrap();
-    let error = fake.gateway().imports().import_items(vec![state(true)], false).await.unwrap_err();
+    fake.gateway().imports().import_items(vec![state(false)], Vec::new(), false).await.unwrap();
+    let error = fake.gateway().imports().import_items(vec![state(true)], Vec::new(), false).await.unwrap_err();
     assert_eq!(
         error.kind,
         ErrorKind::Unknown,
@@ -172,9 +172,9 @@ async fn an_import_leaves_deleted_items_out_and_names_them() {
     gateway.items().delete_item(item_id("i1")).await.unwrap();
     let state = |id| item::ItemState::new(item::Item::stub(item_id(id)), false);
     let items = || ["i1", "i2", "i3"].map(state).to_vec();
-    assert_eq!(gateway.imports().import_items(items(), false).await.unwrap(), [item_id("i1")]);
+    assert_eq!(gateway.imports().import_items(items(), Vec::new(), false).await.unwrap(), [item_id("i1")]);
     assert_eq!(gateway.items().get_item(item_id("i1")).await.unwrap_err().kind, ErrorKind::NotFound);
-    assert_eq!(gateway.imports().import_items(items(), true).await.unwrap(), []);
+    assert_eq!(gateway.imports().import_items(items(), Vec::new(), true).await.unwrap(), []);
     gateway.items().get_item(item_id("i1")).await.unwrap();
 }
 

@@ -103,7 +103,7 @@ async fn no_import_or_conditional_write_sends_a_plain_id() {
     };
     let _ = gateway.imports().import_user_updates(vec![update], UpdateOptions::default()).await;
     assert_sent_without_plain_id(&fake, "import_user_updates");
-    let _ = gateway.imports().import_items(vec![item], false).await;
+    let _ = gateway.imports().import_items(vec![item], Vec::new(), false).await;
     assert_sent_without_plain_id(&fake, "import_items");
     let update = ItemUpdate { item_id: item_id("i1"), change, take_down: false };
     let _ = gateway.imports().import_item_updates(vec![update], UpdateOptions::default(), None).await;

@@ -89,7 +89,11 @@ impl TestShard {
                 events: EventSelector::Item(item(number)),
             }),
             HistoryStep::Merge => self.merge_visitor(),
-            HistoryStep::Erase => self.apply(UserCommand::DeleteUser { user_id: user(0), erased_ms: self.now_ms }),
+            HistoryStep::Erase => self.apply(UserCommand::DeleteUser {
+                user_id: user(0),
+                erased_ms: self.now_ms,
+                max_valid_time_ms: None,
+            }),
             HistoryStep::SwapViewsAndImpressions => {
                 let schema = Arc::make_mut(&mut self.schema);
                 let view = schema.types["view"].clone();

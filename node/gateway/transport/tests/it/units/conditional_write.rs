@@ -17,6 +17,7 @@ fn replacing_a_user_removes_omitted_attributes_and_blocks() {
         merged_into: None,
         merged: Vec::new(),
         last_erased_ms: None,
+        opt_out_periods: Default::default(),
     };
     let wanted =
         DesiredUserState { attributes: map(&[("b", "3")]), consent: None, blocks: Some(vec![item("y"), item("z")]) };

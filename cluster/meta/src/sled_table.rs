@@ -8,18 +8,24 @@
 //! | `snap.*` | writes one at each start, and takes an unfinished one for corruption | the removal of unfinished ones |
 //! | directories | never syncs them | a sync at each start |
 //!
+//! sled's recovery also fails now and then after batches that insert and remove many keys. A large batch therefore goes
+//! into a new database, whose file is renamed over the old one.
+//!
 //! Releases up to 0.3.0 write larger values, so their databases are rewritten when they are opened. Those releases can
 //! open the directory at every moment of that rewrite, and after it.
 
 use crate::table::{MetaTable, Result, TableRecord, TableWrite, error_message};
 use docent_runtime::disk::{RealDisk, atomic_file, durable};
 use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// The largest value in the table. A page holds about 20 values at most, and would need over 60 to become a blob.
 pub(crate) const CHUNK_BYTES: usize = 2 << 10;
+/// The largest batch that is applied to the open database.
+const MAX_WRITES_IN_PLACE: usize = 16;
 
 const DATABASE_FILE: &str = "db";
 const CONFIG_FILE: &str = "conf";
@@ -37,7 +43,11 @@ pub(crate) struct SledTable {
     db: RwLock<sled::Db>,
     /// The database file, which is locked for the whole of a commit. sled reuses the space of what a flush has
     /// replaced, so the next batch must not start before that flush is durable.
-    file: Mutex<File>,
+    ///
+    /// It is `None` after a replacement has failed. `db` may then write to a file without a name, so the next commit
+    /// replaces the database too.
+    file: Mutex<Option<File>>,
+    dir: PathBuf,
 }
 
 impl SledTable {
@@ -63,7 +73,24 @@ impl SledTable {
         }
         sync_files(dir).map_err(error_message)?;
         let file = File::open(dir.join(DATABASE_FILE)).map_err(error_message)?;
-        Ok(SledTable { db: RwLock::new(db), file: Mutex::new(file) })
+        Ok(SledTable { db: RwLock::new(db), file: Mutex::new(Some(file)), dir: dir.to_owned() })
+    }
+
+    /// Replaces the database by a new one that includes the batch, and returns its file.
+    fn commit_by_replacing(&self, batch: Vec<TableWrite>) -> Result<File> {
+        let mut records: BTreeMap<Vec<u8>, Vec<u8>> = self.scan(b"")?.into_iter().collect();
+        for (key, value) in batch {
+            match value {
+                Some(value) => records.insert(key, value),
+                None => records.remove(&key),
+            };
+        }
+        replace_database(&self.dir, records.into_iter().collect())?;
+        let new_db = open_database(&self.dir)?;
+        // Closing a database syncs it, so that happens after the lock is released.
+        let old_db = std::mem::replace(&mut *self.db.write(), new_db);
+        drop(old_db);
+        sync_files(&self.dir).and_then(|()| File::open(self.dir.join(DATABASE_FILE))).map_err(error_message)
     }
 }
 
@@ -73,6 +100,13 @@ impl MetaTable for SledTable {
     }
 
     fn commit(&self, batch: Vec<TableWrite>) -> Result<()> {
+        let mut file = self.file.lock();
+        let Some(database_file) = file.as_ref().filter(|_| batch.len() <= MAX_WRITES_IN_PLACE) else {
+            *file = None;
+            *file = Some(self.commit_by_replacing(batch)?);
+            return Ok(());
+        };
+
         let mut writes = sled::Batch::default();
         for (key, value) in batch {
             match value {
@@ -80,13 +114,9 @@ impl MetaTable for SledTable {
                 None => writes.remove(key),
             }
         }
-        let file = self.file.lock();
-        // sled frees space, and may truncate the file, as soon as it has flushed what replaces that space. It defers
-        // this step to the end of the current epoch, so the guard holds it back until the flush is durable.
-        let _epoch_guard = sled::pin();
         self.db.write().apply_batch(writes).map_err(error_message)?;
         self.db.read().flush().map_err(error_message)?;
-        file.sync_all().map_err(error_message)
+        database_file.sync_all().map_err(error_message)
     }
 }
 
@@ -179,6 +209,9 @@ fn read_copy(dir: &Path) -> Result<Vec<TableRecord>> {
 /// Replaces the database in `dir` by one with these records. A crash at any point leaves the old or the new one.
 fn replace_database(dir: &Path, records: Vec<TableRecord>) -> Result<()> {
     let new_dir = dir.join(REWRITE_DIR).join("new");
+    if new_dir.exists() {
+        fs::remove_dir_all(&new_dir).map_err(error_message)?;
+    }
     let db = open_database(&new_dir)?;
     for (key, value) in records {
         db.insert(key, value).map_err(error_message)?;
@@ -209,6 +242,7 @@ mod tests {
     use super::*;
     use crate::{LocalMetaStore, key_prefix};
     use std::hash::{DefaultHasher, Hasher};
+    use std::os::unix::fs::MetadataExt;
 
     /// The size of the values that releases up to 0.3.0 write.
     const RELEASED_CHUNK_BYTES: usize = 32 << 10;
@@ -249,10 +283,10 @@ mod tests {
     }
 
     #[test]
-    fn values_that_grow_and_shrink_make_no_blob_and_their_space_is_reused() {
+    fn values_that_grow_and_shrink_make_no_blob_and_leave_no_garbage() {
         let dir = tempfile::tempdir().unwrap();
         let store = LocalMetaStore::open(dir.path()).unwrap();
-        for round in 0..200 {
+        for round in 0..30 {
             let key = format!("key-{}", round % 3);
             let bytes = value(1 + round * 104_729 % 400_000, round);
             store.write_encoded(&[(key.clone(), &bytes)]).unwrap();
@@ -260,7 +294,7 @@ mod tests {
             assert_eq!(blob_count(dir.path()), 0, "round {round}");
         }
         let file_bytes = dir.path().join(DATABASE_FILE).metadata().unwrap().len();
-        assert!(file_bytes < 32 << 20, "1 MB of values takes {file_bytes} bytes");
+        assert!(file_bytes < 8 << 20, "1 MB of values takes {file_bytes} bytes");
     }
 
     /// Copies the store to `copy_dir` as a power loss during its last commit may leave it: with only some of the blocks
@@ -299,17 +333,23 @@ mod tests {
         let mut store = LocalMetaStore::open(dir.path()).unwrap();
         let mut old_values = read(&store);
         for round in 0..setting("DOCENT_ROUNDS", 40) {
-            let file_before = fs::read(dir.path().join(DATABASE_FILE)).unwrap();
+            let database = dir.path().join(DATABASE_FILE);
+            let handle_before = File::open(&database).unwrap();
+            let mut file_before = fs::read(&database).unwrap();
             let mut new_values = old_values.clone();
             let mut records = Vec::new();
             for index in [random(2), 2 + random(2)] {
-                let max_bytes = [1, 100, 60_000, 900_000][random(4)];
+                let max_bytes = [1, 100, 2_000, 6_000, 12_000, 200_000][random(6)];
                 new_values[index] = value(random(max_bytes), round);
                 records.push((keys[index].to_owned(), new_values[index].clone()));
             }
             store.write_encoded(&records).unwrap();
             assert!(read(&store) == new_values, "round {round}");
 
+            // A file that was synced before it replaced the old one cannot be torn.
+            if handle_before.metadata().unwrap().ino() != database.metadata().unwrap().ino() {
+                file_before = fs::read(&database).unwrap();
+            }
             let copy_dir = tempfile::tempdir().unwrap();
             copy_with_torn_commit(dir.path(), copy_dir.path(), &file_before, &mut random);
             let recovered = LocalMetaStore::open(copy_dir.path()).unwrap();

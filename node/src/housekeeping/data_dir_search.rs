@@ -140,7 +140,9 @@ fn format_from_path(relative_path: &Path) -> Option<DataDirFileFormat> {
         [_, "keyspaces", _, "tables", _] if is_in_store => Some(DataDirFileFormat::StoreTable),
         [_, _] if is_in_store && file_name.ends_with(".jnl") => Some(DataDirFileFormat::StoreJournal),
         [_, "version"] | [_, "keyspaces", _, _] if is_in_store => Some(DataDirFileFormat::StoreManifest),
-        ["meta", "conf" | "db" | "db.new"] | ["meta", "blobs" | "rewrite", ..] => Some(DataDirFileFormat::MetaStore),
+        ["meta", "conf" | "db" | "db.new"] | ["meta", "blobs" | "rewrite" | "values", ..] => {
+            Some(DataDirFileFormat::MetaStore)
+        }
         ["meta", _] if file_name.starts_with("snap.") => Some(DataDirFileFormat::MetaStore),
         ["parts", _] if starts_with_hash(file_name) => Some(DataDirFileFormat::ModelPart),
         ["scratch", _] if file_name.ends_with(".scratch") => Some(DataDirFileFormat::Scratch),

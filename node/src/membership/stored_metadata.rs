@@ -8,6 +8,7 @@ use docent_meta::LocalMetaStore;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::ClusterMetadata;
+use docent_types::upgrade::Feature;
 use docent_types::{CollectionId, Error, ErrorKind, Result, codec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -55,6 +56,9 @@ pub fn store_metadata(meta_store: &LocalMetaStore, current: &ClusterMetadata, ne
     let records = changed_records(current, next);
     if records.is_empty() {
         return Ok(());
+    }
+    if next.supports(Feature::MetaStoreFiles) {
+        meta_store.enable_value_files();
     }
     // Nothing is awaited here: if the watch were cancelled, its write could overtake a later one.
     block_in_place_if(true, || meta_store.write_encoded(&records)).map_err(internal_error)

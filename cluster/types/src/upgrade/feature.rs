@@ -23,6 +23,8 @@ pub enum Feature {
     LastingRollbacks,
     /// A member reports the machine on which it runs.
     MachineNames,
+    /// A node keeps the large records of its meta store in files of their own.
+    MetaStoreFiles,
 }
 
 impl Feature {
@@ -37,6 +39,7 @@ impl Feature {
             | Feature::FutureEventErasures
             | Feature::ActionPreconditions
             | Feature::LastingRollbacks
+            | Feature::MetaStoreFiles
             | Feature::MachineNames => 36,
         }
     }

@@ -12,6 +12,7 @@ use crate::handlers::statistics::{CollectorService, StatisticsService};
 use crate::housekeeping::collection_monitor::{self, CollectionMonitor};
 use crate::housekeeping::disk_monitor;
 use crate::housekeeping::erasure_list::ErasureListTask;
+use crate::housekeeping::erasure_list_refresh::ListChangeService;
 use crate::housekeeping::event_expiry::EventExpiry;
 use crate::housekeeping::purge::{PurgeReadiness, Purger};
 use crate::housekeeping::recommendation_expiry::RecommendationExpiry;
@@ -725,6 +726,7 @@ impl NodeDependencies {
             (ServiceId::Statistics, Arc::new(statistics_service)),
             (ServiceId::Collector, Arc::new(CollectorService(gateway.clone()))),
             (ServiceId::HeldLists, Arc::new(HeldListService(gateway.clone()))),
+            (ServiceId::ListChanges, Arc::new(ListChangeService(shared.replicas.clone()))),
             (ServiceId::Examples, Arc::new(ExampleService { worker: worker.clone(), threads })),
             (ServiceId::Export, Arc::new(ExportService::new(shared.replicas.clone(), user_queries))),
             (ServiceId::MetadataWatch, Arc::new(PeerMetadataService(shared.cluster_metadata.clone()))),
@@ -902,6 +904,9 @@ impl NodeDependencies {
             gateway: gateway.clone(),
             disk: self.platform.disk.clone(),
             threads: self.platform.threads,
+            peers: self.peers.clone(),
+            replicas: shared.replicas.clone(),
+            write_lock: Default::default(),
         };
         self.supervisor.spawn_cancellable("erasure list", OnExit::Fatal, task.run());
         Ok(())

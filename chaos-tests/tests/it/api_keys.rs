@@ -74,6 +74,26 @@ fn a_revocation_reaches_every_node_and_outlasts_the_coordinators_and_a_restart()
 }
 
 #[test]
+fn a_node_that_reaches_only_other_nodes_learns_of_a_revocation() {
+    let mut cluster = start_cluster_with_keys(2);
+    let key = create_key(&cluster, &["--role", "query"]);
+    let client = cluster.client(1).with_key(Some(&key.secret));
+    let status = || client.get("/v1/popular").map(|(status, _)| status).ok();
+    eventually("the second node accepts the key", || status() == Some(200));
+
+    let silent_listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent_address = silent_listener.local_addr().unwrap().to_string();
+    cluster.nodes[1].kill().unwrap();
+    cluster.nodes[1].environment.push(("DOCENT_NODE__COORDINATORS".to_owned(), silent_address));
+    cluster.nodes[1].start().unwrap();
+    eventually("it accepts the key without coordinators", || status() == Some(200));
+    assert_eq!(cluster.client(1).post("/v1/keys", &json!({ "roles": ["query"] })).unwrap().0 / 100, 5);
+
+    cluster.run_cli(&["keys", "revoke", &key.id]).unwrap();
+    eventually("it refuses the key", || status() == Some(401));
+}
+
+#[test]
 fn a_revocation_ends_a_running_export() {
     let cluster = start_cluster_with_keys(1);
     // The export must be larger than what HTTP/2 and the sockets buffer for a client that does not read.

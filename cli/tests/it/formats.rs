@@ -274,6 +274,7 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<docent_proto::internal::statistics::NodeStatistics>(),
         layout::<docent_proto::internal::collector::UnusedTotal>(),
         layout::<docent_proto::internal::held_lists::StoreHeldListsRequest>(),
+        layout::<docent_proto::internal::list_changes::ListChanges>(),
         // Types that messages carry as opaque bytes.
         layout::<(Vec<f32>, GraphQuery)>(),
         layout::<ItemPayloadKind>(),

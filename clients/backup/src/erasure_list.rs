@@ -4,6 +4,7 @@ use crate::error::{BackupError, Result};
 use crate::manifest::BackupManifest;
 use crate::observer::BackupObserver;
 use crate::related_lists::ListFolderIndex;
+use crate::succession::DeclaredRoles;
 use crate::{MAX_ATTEMPTS, RETRY_DELAY, restore};
 use docent_api::text::{format_time, pluralize};
 use docent_client::{ClusterClient, GrpcClient, is_transient};
@@ -18,6 +19,7 @@ use docent_types::{Error, ErrorKind};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Seek;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -35,6 +37,10 @@ pub struct ErasureListOptions {
     pub files: Vec<Location>,
     /// Whether to restore even if no list is as new as the backup, which brings back people who were erased since.
     pub allows_missing_list: bool,
+    pub declared_roles: DeclaredRoles,
+    /// Whether to apply the list of a collection that may be a mere copy, instead of failing. This suits a restore whose
+    /// result is thrown away.
+    pub applies_undecided_lists: bool,
     /// Lets the restores of many collections from one location read its lists only once.
     pub folder_index: ListFolderIndex,
 }
@@ -141,17 +147,28 @@ impl ErasureListFile {
         }
     }
 
-    /// Stores the list in the user shards, which must be closed for the restore.
-    pub async fn send(
+    /// Returns the number of the first page with blocks or take-downs.
+    fn first_exclusion_page(&self) -> u64 {
+        self.summary.extension.as_ref().map_or(self.summary.pages, |extension| extension.erasure_pages)
+    }
+
+    async fn send_pages(
         &self,
         cluster: &ClusterClient,
         observer: &dyn BackupObserver,
         restore_id: RestoreId,
+        pages: Range<u64>,
     ) -> Result<()> {
+        if pages.is_empty() {
+            return Ok(());
+        }
         let mut progress = observer.start_step("applying erasures", self.summary.pages);
         let mut reader = self.reader()?;
-        let mut number = 0;
-        while let Some(page) = reader.next_page()? {
+        for number in 0..pages.end {
+            let Some(page) = reader.next_page()? else { break };
+            if number < pages.start {
+                continue;
+            }
             let request = v1::RestoreErasureListRequest {
                 restore: restore_id.to_vec().into(),
                 list_id: self.summary.id,
@@ -162,8 +179,7 @@ impl ErasureListFile {
                 cluster.call_idempotent(GrpcClient::restore_erasure_list, request.clone()).await
             })
             .await?;
-            number += 1;
-            progress.update(number, pluralize(number, "page"));
+            progress.update(number + 1, pluralize(number + 1, "page"));
         }
         Ok(())
     }
@@ -181,14 +197,39 @@ impl ErasureListFile {
     /// Describes the list and its age in one line.
     pub fn describe(&self, now_ms: i64) -> String {
         format!(
-            "erasure list {} is {} old (written {}), with {} and {}",
+            "erasure list {} is {} old (written {}), with {}",
             self.location,
             self.format_age(now_ms),
             format_time(self.summary.created_ms),
-            pluralize(self.summary.erasures, "erased id"),
-            pluralize(self.summary.opt_outs, "opt-out")
+            self.describe_entries()
         )
     }
+
+    /// Counts the entries, as in `2 erased ids and 1 opt-out`.
+    pub(crate) fn describe_entries(&self) -> String {
+        let erasures = pluralize(self.summary.erasures, "erased id");
+        let opt_outs = pluralize(self.summary.opt_outs, "opt-out");
+        let Some(extension) = &self.summary.extension else { return format!("{erasures} and {opt_outs}") };
+        let blocks = pluralize(extension.blocks, "block");
+        format!("{erasures}, {opt_outs}, {blocks} and {}", pluralize(extension.take_downs, "take-down"))
+    }
+}
+
+/// Stores the lists in the shards, which must be closed for the restore.
+pub(crate) async fn send_lists(
+    cluster: &ClusterClient,
+    observer: &dyn BackupObserver,
+    restore_id: RestoreId,
+    lists: &[ErasureListFile],
+) -> Result<()> {
+    // All erasures come first, so that one list does not bring back the blocks of a person whom another has erased.
+    for list in lists {
+        list.send_pages(cluster, observer, restore_id, 0..list.first_exclusion_page()).await?;
+    }
+    for list in lists {
+        list.send_pages(cluster, observer, restore_id, list.first_exclusion_page()..list.summary.pages).await?;
+    }
+    Ok(())
 }
 
 fn list_error(path: &Location, error: Error) -> BackupError {
@@ -254,39 +295,55 @@ fn relation(list: &ErasureListSummary, backup: &BackupManifest) -> ListRelation 
     }
 }
 
-/// Returns the lists to apply that the options name, or else those beside the backup in `backup_dir`.
+/// Opens the lists that the options name, or else all those in the backup's `folder`.
 ///
 /// # Errors
-/// Fails if a list cannot be read, or if none is current and the options do not allow that.
-pub fn choose_lists(
+/// Fails if a list cannot be read and the options do not allow that, or if a named one belongs to other data.
+pub(crate) fn open_candidates(
     observer: &dyn BackupObserver,
     options: &ErasureListOptions,
-    backup_dir: &Location,
+    folder: &Location,
     backup: &BackupManifest,
 ) -> Result<Vec<ErasureListFile>> {
-    let location = backup_dir.parent().map_err(|error| BackupError::storage("read", backup_dir, &error))?;
-    let is_named = !options.files.is_empty();
-    let opened =
-        if is_named { options.files.iter().map(ErasureListFile::open).collect() } else { open_lists(&location)? };
+    let mut lists = Vec::new();
+    for path in &options.files {
+        let list = ErasureListFile::open(path)?;
+        if !is_related(&list.summary, backup) {
+            let message = format!("{path} belongs to another cluster than the backup; nothing was sent");
+            return Err(BackupError::invalid_input(message));
+        }
+        lists.push(list);
+    }
+    if options.files.is_empty() {
+        for list in open_lists(folder)? {
+            match list {
+                Err(failure) if options.allows_missing_list => {
+                    observer.note(&format!("skipping {}", failure.error.message));
+                }
+                list => lists.push(list?),
+            }
+        }
+    }
+    Ok(lists)
+}
 
+/// Returns those of the `candidates` from the backup's `folder` that may have entries which the backup lacks.
+///
+/// # Errors
+/// Fails if none is current and the options do not allow that.
+pub(crate) fn choose_lists(
+    observer: &dyn BackupObserver,
+    options: &ErasureListOptions,
+    folder: &Location,
+    backup: &BackupManifest,
+    candidates: Vec<ErasureListFile>,
+) -> Result<Vec<ErasureListFile>> {
     let mut lists = Vec::new();
     let mut rejections = Vec::new();
     let mut has_current_list = false;
-    for list in opened {
-        let list = match list {
-            Err(failure) if options.allows_missing_list && !is_named => {
-                observer.note(&format!("skipping {}", failure.error.message));
-                continue;
-            }
-            list => list?,
-        };
+    for list in candidates {
         let path = &list.location;
         match relation(&list.summary, backup) {
-            ListRelation::Unrelated if is_named => {
-                return Err(BackupError::invalid_input(format!(
-                    "{path} belongs to another cluster than the backup; nothing was sent"
-                )));
-            }
             ListRelation::Unrelated => rejections.push(format!("{path} belongs to another cluster")),
             ListRelation::Superseded => rejections.push(format!("{path} is older than the backup")),
             ListRelation::Additional => {
@@ -304,7 +361,7 @@ pub fn choose_lists(
     }
 
     if rejections.is_empty() {
-        rejections.push(format!("{location} has no *.{FILE_EXTENSION} file"));
+        rejections.push(format!("{folder} has no *.{FILE_EXTENSION} file of this collection"));
     }
     let problem = format!("there is no current erasure list for this backup: {}", rejections.join("; "));
     if !options.allows_missing_list {
@@ -313,8 +370,14 @@ pub fn choose_lists(
              --allow-missing-erasure-list and repeat the erasures and opt-outs yourself",
         ));
     }
-    observer.note(&format!("{problem}; repeat the erasures and opt-outs that were made after the backup"));
+    observer.note(&format!("{problem}; repeat the erasures, opt-outs, blocks and take-downs made after the backup"));
     Ok(lists)
+}
+
+/// Returns true if a list has the id of the backup's collection and is later than the backup, but from a shorter log.
+/// It is then from a new cluster that was started with the secret of a lost one.
+pub(crate) fn has_reused_id(list: &ErasureListSummary, backup: &BackupManifest) -> bool {
+    list.lineage.latest() == backup.lineage.latest() && relation(list, backup) == ListRelation::Additional
 }
 
 /// Returns a digest of the lists' entries. A restore can be resumed only while it stays the same.
@@ -360,6 +423,7 @@ mod tests {
                 entries_digest: 0,
                 pages: 0,
                 blake3: String::new(),
+                extension: None,
             };
             assert_eq!(relation(&list, &backup), expected, "{list:?}");
         }

@@ -10,7 +10,7 @@
 //! DIR/NAME/users-0.part ...  the encrypted records of one shard
 //! DIR/NAME/serving.part      the encrypted records of the serving versions, the experiments and the API keys
 //! DIR/NAME/model-HASH.part   one encrypted part of a model version
-//! DIR/ID.erasures            the latest encrypted list of one cluster's erasures and opt-outs
+//! DIR/ID.erasures            the latest encrypted list of one cluster's erasures, opt-outs, blocks and take-downs
 //! DIR/collections/SHOP/      the same as DIR, for a collection other than the default one
 //! ```
 //!
@@ -27,6 +27,7 @@
 //! | [`settings`] | the schema, scenarios, schedules and imports |
 //! | [`serving_state`] | the models, experiments and API keys |
 //! | [`erasure_list`] | writing the erasure list, and choosing the lists for a restore |
+//! | [`related_lists`], [`succession`] | the lists of related collections, and which of them apply |
 //! | [`pending`] | making a backup appear at once, and finding incomplete ones |
 //! | [`collections`] | the collections that a command covers, and their folders |
 //! | [`create`] | backing up a collection into a directory or a bucket |
@@ -58,6 +59,7 @@ pub mod settings;
 pub mod shard_file;
 pub mod shard_splits;
 pub mod snapshot;
+pub mod succession;
 
 use std::time::Duration;
 

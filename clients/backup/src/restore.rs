@@ -14,6 +14,7 @@ use docent_object_storage::Location;
 use docent_placement::split::can_reach_by_splits;
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
+use docent_security::erasure_list::EXTENDED_FORMAT;
 use docent_types::backup::{RestoreId, restore_id, restored_backup_id};
 use docent_types::collection::{CollectionLimits, CollectionName};
 use docent_types::{Error, ErrorKind, Keyspace};
@@ -80,8 +81,9 @@ impl ByteProgress {
 /// The target is the collection that `cluster` names, or else the one that was backed up. It is created if necessary.
 ///
 /// # Errors
-/// Fails before sending anything if a file is not authentic, if there is no current erasure list, or if the cluster has
-/// other data, other shards, an older format, or another placement key or data key.
+/// Fails before sending anything if a file is not authentic, if there is no current erasure list, if it is unknown
+/// whether a related collection's list applies, or if the cluster has other data, other shards, an older format, or
+/// another placement key or data key.
 pub async fn restore_backup(
     cluster: &ClusterClient,
     observer: &dyn BackupObserver,
@@ -110,6 +112,9 @@ pub async fn restore_backup(
     } else {
         let lists = crate::related_lists::collect_lists(cluster, observer, list_options, backup).await?;
         for list in &lists {
+            if list.summary.extension.is_some() {
+                check_format(cluster, "an erasure list", EXTENDED_FORMAT.into()).await?;
+            }
             list.authenticate(cluster).await?;
         }
         restore_shards(cluster, observer, dir, manifest, &settings, &lists).await?;
@@ -134,7 +139,7 @@ async fn prepare_target(
     manifest: &BackupManifest,
     name: &CollectionName,
 ) -> Result<()> {
-    check_format(cluster, manifest).await?;
+    check_format(cluster, "the backup", manifest.format).await?;
     let placement = fetch_placement(cluster).await?;
     if placement.is_collection_key {
         return Err(BackupError::failed("a restore needs a key of the whole cluster; nothing was sent"));
@@ -220,9 +225,7 @@ async fn restore_shards(
     }
     // An earlier run that has sent a record to any shard had sent all the lists before.
     if !statuses.values().any(|status| status.state == "restored" || status.next_seq > 1) {
-        for list in lists {
-            list.send(cluster, observer, restore_id).await?;
-        }
+        erasure_list::send_lists(cluster, observer, restore_id, lists).await?;
     }
     observer.note("all files are verified and all shards are closed to other writes; sending the records");
 
@@ -250,13 +253,13 @@ fn can_restore_keyspace(manifest: &BackupManifest, shards: &[v1::Shard], keyspac
     can_reach_by_splits(&ranges, &manifest.slot_ranges(keyspace))
 }
 
-/// Checks that the cluster writes the backup's format or a newer one. Otherwise a member that goes back to its previous
+/// Checks that the cluster writes the format of `subject` or a newer one. Otherwise a member that goes back to its previous
 /// binary could not read the restored records.
-async fn check_format(cluster: &ClusterClient, manifest: &BackupManifest) -> Result<()> {
+async fn check_format(cluster: &ClusterClient, subject: &str, needed_format: u32) -> Result<()> {
     let format = fetch_placement(cluster).await?.format;
-    if format < manifest.format {
+    if format < needed_format {
         let message =
-            format!("the backup has format {}, but the cluster has format {format}; nothing was sent", manifest.format);
+            format!("{subject} has format {needed_format}, but the cluster has format {format}; nothing was sent");
         return Err(BackupError::failed(message).with_hint("upgrade all members, and run `docent upgrade finalize`"));
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! The folders of the collections in a backup location.
 //!
 //! The backups and erasure lists of the default collection lie in the location itself, and those of any other in
-//! `collections/NAME`. A restore reads the lists in all folders, because erasures belong to a lineage.
+//! `collections/NAME`. A restore reads the lists in all folders, because a replacement may have another name.
 
 use crate::location::Location;
 use docent_types::backup::ClusterLineage;

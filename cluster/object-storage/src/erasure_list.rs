@@ -11,6 +11,8 @@ use docent_runtime::disk::{Disk, RealDisk};
 use docent_security::erasure_list::{
     ErasureListHeader, ErasureListReader, ErasureListSummary, ErasureListWriter, FILE_EXTENSION, supersedes,
 };
+use docent_types::ClusterId;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -23,6 +25,12 @@ pub fn find_lists(folder: &Location) -> io::Result<Vec<StoredFile>> {
     let mut files = folder.list_files()?;
     files.retain(|file| file.location.name().ends_with(&ending));
     Ok(files)
+}
+
+/// Returns the clusters that have a list in a folder, judging by the names of the files.
+pub fn find_list_owners(folder: &Location) -> io::Result<BTreeSet<ClusterId>> {
+    let names = find_lists(folder)?.into_iter().map(|file| file.location.name());
+    Ok(names.filter_map(|name| name.split(['-', '.']).next()?.parse().ok()).collect())
 }
 
 /// Writes one erasure list to a directory or a bucket. Create it before requesting the list from the cluster.

@@ -51,6 +51,7 @@ impl TrafficClass {
             | ServiceId::MetadataWatch
             | ServiceId::Statistics
             | ServiceId::Collector
+            | ServiceId::ListChanges
             | ServiceId::HeldLists => TrafficClass::Query,
             ServiceId::Parts | ServiceId::Export | ServiceId::Examples => TrafficClass::Bulk,
             ServiceId::Train => TrafficClass::Training,

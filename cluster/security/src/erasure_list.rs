@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use docent_runtime::disk::{Disk, DiskFile, DiskLock};
 use docent_types::backup::ClusterLineage;
 use docent_types::codec::{BASE_FORMAT, unsupported_format_error};
+use docent_types::upgrade::Feature;
 use docent_types::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 use std::io::{self, Read};
@@ -21,6 +22,10 @@ use std::sync::Arc;
 
 /// The extension of the files of erasure lists.
 pub const FILE_EXTENSION: &str = "erasures";
+/// The format of a header with an [`ErasureListExtension`].
+pub const EXTENDED_FORMAT: u8 = Feature::ExtendedErasureLists.format();
+/// The header has room for this many [`ErasureListExtension::active_collections`].
+pub const MAX_ACTIVE_COLLECTIONS: usize = 48;
 const HEADER_BYTES: usize = 4_096;
 const LOCK_FILE: &str = ".erasures.lock";
 const PARTIAL_FILE: &str = ".erasures.partial";
@@ -48,6 +53,22 @@ pub struct ErasureListSummary {
     pub pages: u64,
     /// The hash of the sealed pages, from [`hash_page`], in hexadecimal.
     pub blake3: String,
+    /// It is absent before [`EXTENDED_FORMAT`], and then also from the bytes that the header's tag covers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extension: Option<ErasureListExtension>,
+}
+
+/// The rest of the summary of a list that also has blocks and take-downs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ErasureListExtension {
+    /// The number of blocked items, summed over all ids, including aliases.
+    pub blocks: u64,
+    pub take_downs: u64,
+    /// The number of pages with erasures and opt-outs. They precede those with blocks and take-downs.
+    pub erasure_pages: u64,
+    /// The lineage ids of the cluster's collections with the same origin that were not dropped, in hexadecimal.
+    pub active_collections: Vec<String>,
 }
 
 /// A summary and the proof that a node with the data key has written it.
@@ -66,7 +87,8 @@ impl ErasureListHeader {
     /// `Internal` if the system provides no random numbers.
     pub fn new(key: &BackupKey, summary: ErasureListSummary) -> Result<ErasureListHeader> {
         let tag = STANDARD.encode(key.seal(summary_context(&summary), &[])?);
-        Ok(ErasureListHeader { format: BASE_FORMAT.into(), summary, tag })
+        let format = if summary.extension.is_some() { EXTENDED_FORMAT } else { BASE_FORMAT };
+        Ok(ErasureListHeader { format: format.into(), summary, tag })
     }
 
     /// Checks the tag.
@@ -98,7 +120,7 @@ impl ErasureListHeader {
             return Err(damage_error("its header is too large"));
         }
         let version: Version = serde_json::from_slice(json).map_err(malformed)?;
-        if version.format != u32::from(BASE_FORMAT) {
+        if version.format != u32::from(BASE_FORMAT) && version.format != u32::from(EXTENDED_FORMAT) {
             return Err(unsupported_format_error("the erasure list", version.format));
         }
         serde_json::from_slice(json).map_err(malformed)
@@ -279,7 +301,7 @@ mod tests {
         BackupKey::new(&DataKey::from_bytes([1; 32]), &Default::default())
     }
 
-    /// Writes a list with one page and the longest lineage, and returns its path.
+    /// Writes a list with one page and the longest header, and returns its path.
     fn write_list(dir: &Path, log_position: u64) -> PathBuf {
         let mut hasher = blake3::Hasher::new();
         hash_page(&mut hasher, b"page");
@@ -296,6 +318,12 @@ mod tests {
             entries_digest: 0,
             pages: 1,
             blake3: hasher.finalize().to_string(),
+            extension: Some(ErasureListExtension {
+                blocks: u64::MAX,
+                take_downs: u64::MAX,
+                erasure_pages: u64::MAX,
+                active_collections: vec![ClusterId(0).to_string(); MAX_ACTIVE_COLLECTIONS],
+            }),
         };
         let mut writer = ErasureListWriter::create(Arc::new(RealDisk), dir).unwrap();
         writer.write_page(b"page").unwrap();

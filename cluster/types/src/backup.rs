@@ -1,5 +1,5 @@
-//! The contents of backups, and the *erasure list*, which names everybody who was erased or has opted out, so that a
-//! restore does not bring their data back (decision 0068).
+//! The contents of backups, and the *erasure list*, which has all erasures, opt-outs, blocks and take-downs, so that a
+//! restore does not undo them (decision 0068).
 //!
 //! [`serving`] has the models and experiments of a backup, and [`schedule`] the backups that a cluster takes by itself.
 
@@ -8,7 +8,7 @@ pub mod serving;
 
 use crate::codec::FieldSince36;
 use crate::collection::CollectionState;
-use crate::id::{ClusterId, NodeId, UserId};
+use crate::id::{ClusterId, ItemId, NodeId, UserId};
 use crate::merge::ErasureMark;
 use crate::opt_out_periods::OptOutPeriods;
 use crate::shard::Slot;
@@ -19,6 +19,10 @@ use std::collections::BTreeMap;
 
 /// The maximum length of a lineage.
 pub const MAX_LINEAGE_LENGTH: usize = 32;
+
+/// The first 32 bits of an id from [`ClusterLineage::restored_id`]. Ids of format 35 and earlier are entirely random.
+const RESTORED_ID_PREFIX: u128 = 0xd0ce_0036;
+const MAX_48_BITS: u128 = (1 << 48) - 1;
 
 /// The field of the error that refuses the erasure list of a collection whose users are not restored yet.
 pub const UNFINISHED_RESTORE_FIELD: &str = "unfinished_restore";
@@ -60,11 +64,20 @@ pub enum ErasureListEntry {
         #[serde(with = "FieldSince36::<3>")]
         periods: OptOutPeriods,
     },
+    /// Some of the items that a user, or the account of an alias, has blocked. Since format 36.
+    Blocks {
+        user_id: UserId,
+        /// The time of the user's last erasure, which tells whether that of another list came after the blocks.
+        erased_ms: Option<i64>,
+        item_ids: Vec<ItemId>,
+    },
+    /// An item that is taken down. Since format 36.
+    TakeDown(ItemId),
 }
 
 /// The clusters through whose backups a cluster's data has come, oldest first and ending with the cluster itself.
 ///
-/// A cluster that was never restored appears under its cluster id. A restored one has a random id, because it may have
+/// A cluster that was never restored appears under its cluster id. A restored one has a new id, because it may have
 /// been given the same secret, and therefore the same cluster id, as its source. Here, each collection counts as a
 /// cluster of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +98,23 @@ impl ClusterLineage {
         }
         clusters.push(descendant);
         ClusterLineage(clusters)
+    }
+
+    /// Returns an id for a cluster that is restored at `now_ms`: a prefix, and 48 bits each of the time and of `random`.
+    pub fn restored_id(now_ms: i64, random: u128) -> ClusterId {
+        let time = u128::try_from(now_ms).unwrap_or(0).min(MAX_48_BITS);
+        ClusterId((RESTORED_ID_PREFIX << 96) | (time << 48) | (random & MAX_48_BITS))
+    }
+
+    /// Returns the time at which the cluster was restored, in milliseconds since 1970, if its id has it.
+    pub fn restored_ms(&self) -> Option<i64> {
+        let id = self.latest().0;
+        (id >> 96 == RESTORED_ID_PREFIX).then_some(((id >> 48) & MAX_48_BITS) as i64)
+    }
+
+    /// Returns the ids, oldest first.
+    pub fn ids(&self) -> &[ClusterId] {
+        &self.0
     }
 
     /// Returns the cluster in which the data originated.

@@ -469,6 +469,9 @@ pub enum ItemCommand {
     RemoveStubs { item_ids: Vec<ItemId> },
     /// Stores the tombstones of an export, except those of items that exist. Since format 36.
     ImportTombstones { items: Vec<DeletedItem> },
+    /// Stores the take-downs of an erasure list in a shard that is closed for a restore, before the records of the
+    /// backup arrive. Since format 36.
+    RestoreTakeDowns { restore: RestoreId, item_ids: Vec<ItemId> },
 }
 
 impl ItemCommand {

@@ -12,6 +12,7 @@ use docent_rpc::peer_client::ChunkStream;
 use docent_runtime::Deadline;
 use docent_shard::StateView;
 use docent_shard::items::import::store_rows::scan_store_rows;
+use docent_shard::items::listed_take_downs::list_take_downs;
 use docent_shard::items::state_machine::{scan_deleted_items, scan_items};
 use docent_shard::reads::export::{ExportCursor, export_events, scan_users};
 use docent_shard::users::erasure::imported_marks;
@@ -83,6 +84,11 @@ impl ExportService {
                 let pages = erasure_list_pages(view, replica.slots, users);
                 Ok(pages.chain(futures::stream::iter([Ok(end)])).boxed())
             }
+            ExportKind::Exclusions if request.shard.keyspace == Keyspace::Users => {
+                let (_, users) = self.replicas.user_replica(request.shard)?;
+                Ok(entry_pages(replica.slots, move |slot| users.machine.list_blocks(&*view, Slot(slot.first))))
+            }
+            ExportKind::Exclusions => Ok(entry_pages(replica.slots, move |slot| list_take_downs(&*view, slot))),
             ExportKind::Erasures => {
                 let (_, users) = self.replicas.user_replica(request.shard)?;
                 Ok(erasure_pages(view, replica.slots, users))
@@ -352,14 +358,22 @@ fn erasure_list_pages(view: Arc<dyn StateView>, slots: SlotRange, users: Arc<Use
     let imported = imported_mark_pages(view.clone(), |marks| {
         ExportPage::ErasureList(marks.into_iter().map(ErasureListEntry::ImportedErasure).collect())
     });
-    let own = slot_pages(slots, move |slot| {
-        let entries = users.machine.erasure_list(&*view, Slot(slot.first))?;
+    let own = entry_pages(slots, move |slot| users.machine.erasure_list(&*view, Slot(slot.first)));
+    if slots.first == 0 { own.chain(imported).boxed() } else { own }
+}
+
+/// Streams the entries of the erasure list that `read_slot` returns for each slot in turn.
+fn entry_pages(
+    slots: SlotRange,
+    read_slot: impl Fn(SlotRange) -> Result<Vec<ErasureListEntry>> + Send + Sync + 'static,
+) -> ChunkStream {
+    slot_pages(slots, move |slot| {
+        let entries = read_slot(slot)?;
         if entries.is_empty() && slot.first.is_multiple_of(MAX_SLOTS_WITHOUT_PAGE) {
             return Ok(vec![ExportPage::ErasureList(entries)]);
         }
         Ok(entries.chunks(ERASURE_MARKS_PER_PAGE).map(|page| ExportPage::ErasureList(page.to_vec())).collect())
-    });
-    if slots.first == 0 { own.chain(imported).boxed() } else { own }
+    })
 }
 
 fn imported_mark_pages(view: Arc<dyn StateView>, to_page: fn(Vec<ErasureMark>) -> ExportPage) -> ChunkStream {

@@ -5,14 +5,17 @@
 //!
 //! A collection is deleted only after its last list has been saved, because its backups outlast it (decision 0141).
 
+use crate::housekeeping::erasure_list_refresh::ErasureListRefresher;
 use crate::internal_error;
 use crate::membership::coordinators::RemoteCoordinators;
+use crate::replicas::local_replica::LocalReplicas;
 use docent_gateway::Gateway;
 use docent_gateway::data::erasure_list::ErasureListExporter;
 use docent_object_storage::Location;
 use docent_object_storage::collection_folders::{collection_folder, create_collection_folder, mark_deleted};
 use docent_object_storage::erasure_list::{ErasureListPublisher, PublishedList};
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
+use docent_rpc::GrpcPeerClient;
 use docent_runtime::disk::Disk;
 use docent_runtime::{BlockingExecutor, Deadline};
 use docent_security::erasure_list::ErasureListPart;
@@ -24,12 +27,13 @@ use futures::TryStreamExt;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 /// The pause after the first failure. It doubles with each further one.
 const MIN_RETRY_PAUSE: Duration = Duration::from_secs(1);
-const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
+pub(super) const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// A file operation that takes longer is reported as a failure, so that other nodes try.
 const DISK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,11 +50,24 @@ pub(crate) struct ErasureListTask {
     pub(crate) gateway: Gateway,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) threads: BlockingExecutor,
+    pub(crate) peers: GrpcPeerClient,
+    pub(crate) replicas: Arc<LocalReplicas>,
+    /// Held while a list is written. A purge would report a folder that this node has locked itself as a failure.
+    pub(crate) write_lock: Mutex<()>,
 }
 
 impl ErasureListTask {
     /// Runs for the life of the node.
     pub(crate) async fn run(self) -> Result<()> {
+        let Some(dir) = &self.backup_dir else { return self.follow_purges().await };
+        let refresher = ErasureListRefresher::new(&self, dir);
+        tokio::select! {
+            result = self.follow_purges() => result,
+            result = refresher.run() => result,
+        }
+    }
+
+    async fn follow_purges(&self) -> Result<()> {
         let mut metadata_watch = self.cluster_metadata.clone();
         let mut retry_pause = MIN_RETRY_PAUSE;
         let mut written = WrittenLists::new();
@@ -173,7 +190,12 @@ impl ErasureListTask {
     }
 
     /// Reads a collection's list, and writes it to its folder of `dir` if there is one.
-    async fn write_list(&self, dir: Option<&Location>, collection: &CollectionState) -> Result<FinalErasureList> {
+    pub(super) async fn write_list(
+        &self,
+        dir: Option<&Location>,
+        collection: &CollectionState,
+    ) -> Result<FinalErasureList> {
+        let _guard = self.write_lock.lock().await;
         let gateway = self.gateway.in_collection(collection.id)?;
         // The folder is locked before the list is read, so that an older list cannot replace a newer one.
         let mut writer = None;
@@ -215,12 +237,16 @@ impl ErasureListTask {
     }
 
     /// Runs a file operation. One that hangs is not abandoned, or each retry would block another thread.
-    async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
+    pub(super) async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T> {
         let mut operation = std::pin::pin!(self.threads.run_blocking(work));
         let result = loop {
             if let Ok(result) = tokio::time::timeout(DISK_TIMEOUT, &mut operation).await {
                 break result;
             }
+            self.replicas.can_write_erasure_lists.store(false, Ordering::Relaxed);
             let purge = self.cluster_metadata.borrow().purges.latest;
             let message = "the file system does not respond".to_owned();
             if let Err(error) = self.report(BackupReport::ListFailed { node: self.node, purge, message }).await {

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `collection_monitor` | starts and ends the tasks of each collection, and finds the idle ones |
 //! | `purge` | removes erased and deleted personal data from this node's files |
-//! | `erasure_list` | writes the list of erasures and opt-outs to the backup location |
+//! | `erasure_list` | writes the erasure lists to the backup location at each purge and deletion |
+//! | `erasure_list_refresh` | writes an erasure list soon after it has changed |
 //! | `recommendation_expiry` | removes expired stored recommendations |
 //! | `event_expiry` | deletes events at the end of their retention period |
 //! | `user_vector_cleanup` | removes the users' vectors that no version can use |
@@ -20,6 +21,7 @@ pub mod data_dir_search;
 pub mod disk_forecast;
 pub mod disk_monitor;
 pub(crate) mod erasure_list;
+pub(crate) mod erasure_list_refresh;
 pub(crate) mod event_expiry;
 pub(crate) mod merge_recovery;
 pub(crate) mod purge;

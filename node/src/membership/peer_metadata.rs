@@ -21,7 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// This is about as long as a node without coordinators goes on accepting a revoked key.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Responds to a [`MetadataPosition`] with this node's metadata if that is newer, and otherwise with no chunk.

@@ -20,7 +20,7 @@ use docent_types::{
 };
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -45,6 +45,8 @@ pub struct LocalReplica {
     /// The bytes by which this replica, as the leader, has let its shard grow since the collection became full.
     pub growth_while_full: Mutex<u64>,
     pub(crate) freshness: CachedFreshness,
+    /// The log index of the last command since the replica was opened that may have changed the erasure list, or 0.
+    pub(crate) last_listed_change: Arc<AtomicU64>,
 }
 
 /// A time before which the replica is known to have applied every acknowledged write. That stays true whatever happens
@@ -337,6 +339,8 @@ impl LocalReplica {
 
 /// All replicas of this node, by shard.
 pub struct LocalReplicas {
+    /// True if this node has a `backup_dir`, and its last attempt to write an erasure list there has not failed.
+    pub(crate) can_write_erasure_lists: AtomicBool,
     open_replicas: RwLock<BTreeMap<ShardId, Arc<LocalReplica>>>,
     /// The table that each collection's item replicas share. It is dropped with the last of them.
     item_tables: Mutex<BTreeMap<CollectionId, Weak<ItemTable>>>,
@@ -369,6 +373,7 @@ impl Default for LocalReplicas {
     fn default() -> Self {
         let (recovery_sender, recovery_receiver) = mpsc::channel(1);
         LocalReplicas {
+            can_write_erasure_lists: AtomicBool::new(false),
             open_replicas: RwLock::default(),
             item_tables: Mutex::default(),
             lost_replicas: RwLock::default(),

@@ -512,6 +512,7 @@ impl ReplicaManager {
         };
 
         let machine = Arc::new(ShardStateMachine::new(store.clone(), state.clone(), split.clone())?);
+        let last_listed_change = machine.last_listed_change.clone();
         let group = self.multi_raft.open_group(shard_id.group(), replica.id.0, machine).await;
         let group = group.map_err(|error| classify_open_error(shard, replica, error))?;
         // Only a shard's initial replicas start a log. Later ones receive it from the leader.
@@ -532,6 +533,7 @@ impl ReplicaManager {
             removed_nodes: RemovedReplicaNodes::default(),
             is_complete: AtomicBool::new(false),
             freshness: Default::default(),
+            last_listed_change,
             growth_while_full: Default::default(),
         });
         self.replicas.insert(local_replica.clone());

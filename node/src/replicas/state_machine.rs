@@ -8,6 +8,7 @@ use docent_raft::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, St
 use docent_shard::layout::event_view::UserCommandView;
 use docent_shard::users::purge;
 use docent_shard::writes::ingest_count;
+use docent_shard::writes::listed_changes::{may_change_listed_items, may_change_listed_users};
 use docent_shard::writes::shard_wide_cache::ShardWideCache;
 use docent_shard::{ApplyEffects, ItemShard, Transaction, UserShard};
 use docent_store::{ShardStore, ShardView, StoreSnapshot};
@@ -15,6 +16,7 @@ use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::{ErrorKind, codec};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The state machine of one replica.
 pub struct ShardStateMachine {
@@ -24,6 +26,8 @@ pub struct ShardStateMachine {
     /// It is `None` before the first batch, after one that failed, and after a snapshot was installed. The lock is held
     /// while the store is written.
     shard_wide_cache: Mutex<Option<ShardWideCache>>,
+    /// The log index of the last applied command that may have changed the erasure list, or 0.
+    pub(crate) last_listed_change: Arc<AtomicU64>,
 }
 
 type StateMachineResult<T> = Result<T, StateMachineError>;
@@ -39,7 +43,13 @@ impl ShardStateMachine {
         split: Arc<ReplicaSplitState>,
     ) -> docent_types::Result<ShardStateMachine> {
         replica_state.changes().reset(applied_index(store.applied())?);
-        Ok(ShardStateMachine { store, replica_state, split, shard_wide_cache: Mutex::new(None) })
+        Ok(ShardStateMachine {
+            store,
+            replica_state,
+            split,
+            shard_wide_cache: Mutex::new(None),
+            last_listed_change: Arc::default(),
+        })
     }
 
     /// Applies one command to the batch's transaction, and returns its encoded outcome.
@@ -59,6 +69,10 @@ impl ShardStateMachine {
         if result.is_digest {
             // Pin the state as of this entry, without the later entries of the batch.
             self.store.digests().pin(log_index, view, tx.batch().clone());
+        }
+        if result.may_change_list {
+            // The entry is committed, so a read at the leader already waits for it.
+            self.last_listed_change.store(log_index, Ordering::Relaxed);
         }
         effects.push(result.effects);
         Ok(result.response)
@@ -113,6 +127,7 @@ struct AppliedCommand {
     response: Bytes,
     effects: ApplyEffects,
     is_digest: bool,
+    may_change_list: bool,
 }
 
 fn apply_user_command(
@@ -127,6 +142,7 @@ fn apply_user_command(
         UserCommandView::Owned(UserCommand::RestoreDone(end)) => end.record_count,
         _ => 0,
     };
+    let may_change_list = matches!(&command, UserCommandView::Owned(command) if may_change_listed_users(command));
     let may_remove_data = purge::may_remove_data(&command);
     let is_expiry = purge::only_expires_data(&command);
     let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
@@ -144,7 +160,7 @@ fn apply_user_command(
         // approximates the number of events.
         ingest_count::add(tx, restored_records).map_err(machine_error)?;
     }
-    Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest })
+    Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest, may_change_list })
 }
 
 fn apply_item_command(
@@ -155,8 +171,9 @@ fn apply_item_command(
 ) -> StateMachineResult<AppliedCommand> {
     let command: ItemCommand = codec::decode("a command of an item shard", payload).map_err(machine_error)?;
     let is_digest = command == ItemCommand::Digest;
+    let may_change_list = may_change_listed_items(&command);
     let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
-    Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest })
+    Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest, may_change_list })
 }
 
 /// Records the changes before it notifies the services. Otherwise a cache could accept an outdated value just after its

@@ -14,6 +14,7 @@
 //! | [`statistics`] | a node's traffic and shard sizes |
 //! | [`collector`] | what a node's collector has not used |
 //! | [`held_lists`] | storing the lists that wait in a node's memory |
+//! | [`list_changes`] | the changes that the stored erasure lists may lack |
 //! | [`exposure`] | how often a shard's items were shown |
 //! | [`encoding`] | encodes the largest of these messages |
 
@@ -25,6 +26,7 @@ pub mod encoding;
 pub mod exposure;
 pub mod fingerprints;
 pub mod held_lists;
+pub mod list_changes;
 pub mod metadata_stream;
 pub mod parts;
 pub mod products;
@@ -57,6 +59,8 @@ pub enum ServiceId {
     Examples = 9,
     /// Handles [`held_lists::StoreHeldListsRequest`]. Since format 34.
     HeldLists = 10,
+    /// Returns [`list_changes::ListChanges`]. Since format 36.
+    ListChanges = 11,
 }
 
 impl ServiceId {
@@ -73,14 +77,27 @@ impl ServiceId {
             ServiceId::Collector => "collector",
             ServiceId::Examples => "examples",
             ServiceId::HeldLists => "held_lists",
+            ServiceId::ListChanges => "list_changes",
         }
     }
 
     /// Returns the service with this wire number, if there is one.
     pub fn from_number(number: u32) -> Option<ServiceId> {
         use ServiceId::*;
-        [Coordinator, Shard, Train, Parts, MetadataWatch, Export, Statistics, Collector, Examples, HeldLists]
-            .into_iter()
-            .find(|service| *service as u32 == number)
+        [
+            Coordinator,
+            Shard,
+            Train,
+            Parts,
+            MetadataWatch,
+            Export,
+            Statistics,
+            Collector,
+            Examples,
+            HeldLists,
+            ListChanges,
+        ]
+        .into_iter()
+        .find(|service| *service as u32 == number)
     }
 }

@@ -814,6 +814,8 @@ pub enum ExportKind {
     OrderHints,
     /// The tombstones of an item shard. Since format 36.
     DeletedItems,
+    /// The blocks of a user shard or the take-downs of an item shard, for the erasure list. Since format 36.
+    Exclusions,
 }
 
 /// A page of an export, at most 1 MiB of payload.

@@ -37,16 +37,16 @@ pub(super) fn assert_refused(cluster: &TestCluster, line: &str, reason: &str) {
     assert!(printed.contains(reason), "{printed}");
 }
 
-const USERS: [&str; 3] = ["ada", "ben", "cleo"];
+pub(super) const USERS: [&str; 3] = ["ada", "ben", "cleo"];
 
 /// Sends an event from yesterday for each of [`USERS`].
-fn add_users(client: &NodeClient) {
+pub(super) fn add_users(client: &NodeClient) {
     let timestamp = now_ms() - 86_400_000;
     client.ingest(&USERS.map(|user| json!({ "user_id": user, "item_id": "lamp", "timestamp": timestamp }))).unwrap();
 }
 
 /// Returns those of [`USERS`] who have an event in a collection.
-fn users_in(cluster: &TestCluster, collection: &str) -> Vec<&'static str> {
+pub(super) fn users_in(cluster: &TestCluster, collection: &str) -> Vec<&'static str> {
     let client = cluster.client(0).with_collection(collection);
     USERS
         .into_iter()
@@ -78,7 +78,7 @@ fn a_staging_copy_gives_the_lists_of_its_original_and_trains_on_from_its_model()
 }
 
 #[test]
-fn a_copy_has_the_erasures_but_not_the_keys_of_its_original_and_a_later_restore_has_those_of_both() {
+fn a_copy_has_the_erasures_but_not_the_keys_of_its_original_and_keeps_its_own_erasures_to_itself() {
     let options = TestClusterOptions { require_keys: true, ..small_cluster_options(1) };
     let cluster = TestCluster::start(&options).unwrap();
     let admin = cluster.client(0);
@@ -123,7 +123,7 @@ fn a_copy_has_the_erasures_but_not_the_keys_of_its_original_and_a_later_restore_
     run(&cluster, "backup create backups --collection shop");
     let restored = cluster.start_another(&options).unwrap();
     run(&restored, &format!("backup restore {}/backups --all-collections --with-api-keys", cluster.dir().display()));
-    assert_eq!(users_in(&restored, "default"), ["cleo"]);
+    assert_eq!(users_in(&restored, "default"), ["ben", "cleo"]);
     assert_eq!(users_in(&restored, "shop"), USERS);
     assert_eq!(restored.client(0).get("/v1/collections/unused").unwrap().0, 404);
     let shop = must(restored.client(0).with_key(Some(&shop_key)).get("/v1/collections/shop"));

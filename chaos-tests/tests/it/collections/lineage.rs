@@ -1,8 +1,8 @@
 //! Runs random sequences of operations on collections and their backups, and compares a cluster with a model.
 //!
-//! The model holds these promises: a restore brings back nobody who was erased or has opted out anywhere in the
-//! backup's lineage, and loses nobody else; a dropped collection accepts restrictions; the status knows each
-//! collection's state; and a purge removes the erased people, whatever state any collection is in.
+//! The model holds these promises: a restore brings back nobody who was erased or has opted out in the backup's
+//! collection, its ancestors or its replacement, and loses nobody else; a dropped collection accepts restrictions; the
+//! status knows each collection's state; and a purge removes the erased people, whatever state any collection is in.
 //!
 //! `DOCENT_LINEAGE_SEEDS=N` runs the seeds from 1 to N.
 
@@ -12,7 +12,7 @@ use crate::support::{eventually, must};
 use docent_chaos::client::NodeClient;
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
@@ -61,8 +61,8 @@ struct UserRestrictions {
 #[derive(Clone, Debug, Default)]
 struct ExpectedCollection {
     name: String,
-    /// An index into [`ExpectedCluster::lineages`].
-    lineage: usize,
+    /// The names of the collections from whose backups it descends, oldest first, followed by its own.
+    lineage: Vec<String>,
     restrictions: UserRestrictions,
     is_dropped: bool,
     is_restoring: bool,
@@ -71,7 +71,7 @@ struct ExpectedCollection {
 #[derive(Clone)]
 struct ExpectedBackup {
     path: String,
-    lineage: usize,
+    lineage: Vec<String>,
 }
 
 struct ExpectedCluster<'a> {
@@ -79,8 +79,7 @@ struct ExpectedCluster<'a> {
     backup_dir: &'a Path,
     random_bytes: blake3::OutputReader,
     collections: Vec<ExpectedCollection>,
-    /// The restrictions that any collection of each lineage has acknowledged.
-    lineages: Vec<UserRestrictions>,
+    deleted: Vec<ExpectedCollection>,
     backups: Vec<ExpectedBackup>,
 }
 
@@ -126,7 +125,6 @@ impl ExpectedCluster<'_> {
                 let change = json!({ "consent": { "recommend": false } });
                 must(self.client(&collection).patch(&format!("/v1/users/u{user}"), &change));
                 self.collections[index].restrictions.opted_out.insert(user);
-                self.lineages[collection.lineage].opted_out.insert(user);
             }
             LifecycleAction::BackUp => {
                 let dir = self.backup_dir.display();
@@ -145,7 +143,7 @@ impl ExpectedCluster<'_> {
             }
             LifecycleAction::Delete => {
                 delete_collection(self.cluster, name);
-                self.collections.remove(index);
+                self.deleted.push(self.collections.remove(index));
             }
             LifecycleAction::Restore | LifecycleAction::InterruptRestore => {
                 self.restore(format!("c{step}"), action == LifecycleAction::InterruptRestore);
@@ -159,11 +157,10 @@ impl ExpectedCluster<'_> {
         let events = (0..USER_COUNT).map(|user| json!({ "user_id": format!("u{user}"), "item_id": "lamp" }));
         create_collection(self.cluster, &name).ingest(&Vec::from_iter(events)).unwrap();
         self.collections.push(ExpectedCollection {
+            lineage: vec![name.clone()],
             name,
-            lineage: self.lineages.len(),
             ..ExpectedCollection::default()
         });
-        self.lineages.push(UserRestrictions::default());
     }
 
     fn erase(&mut self, index: usize, user: usize) {
@@ -174,13 +171,28 @@ impl ExpectedCluster<'_> {
         assert_eq!(status, if collection.is_dropped { 404 } else { 200 }, "{body}");
         must(client.delete(&path));
         collection.restrictions.erased.insert(user);
-        self.lineages[collection.lineage].erased.insert(user);
     }
 
     fn restore(&mut self, name: String, should_interrupt: bool) {
         let backup_index = self.random_below(self.backups.len());
-        let ExpectedBackup { path, lineage } = self.backups[backup_index].clone();
-        let line = format!("backup restore {path} --collection {name}");
+        let ExpectedBackup { path, mut lineage } = self.backups[backup_index].clone();
+        let mut line = format!("backup restore {path} --collection {name}");
+        let all = self.collections.iter().chain(&self.deleted);
+        let relatives = all.filter(|other| other.lineage[0] == lineage[0] && !other.is_restoring);
+        let relatives: BTreeMap<_, _> =
+            relatives.map(|other| (other.name.clone(), other.restrictions.clone())).collect();
+        let mut restrictions = UserRestrictions::default();
+        for (other, other_restrictions) in relatives {
+            if !lineage.contains(&other) {
+                if self.random_below(3) > 0 {
+                    line += &format!(" --ignore-copy {other}");
+                    continue;
+                }
+                line += &format!(" --replaced-by {other}");
+            }
+            restrictions.erased.extend(other_restrictions.erased);
+            restrictions.opted_out.extend(other_restrictions.opted_out);
+        }
         let mut is_restoring = false;
         if should_interrupt {
             let mut process = command(self.cluster, &line).stderr(Stdio::piped()).spawn().unwrap();
@@ -195,7 +207,7 @@ impl ExpectedCluster<'_> {
         if !is_restoring {
             run(self.cluster, &line);
         }
-        let restrictions = self.lineages[lineage].clone();
+        lineage.push(name.clone());
         let collection = ExpectedCollection { name, lineage, restrictions, is_dropped: false, is_restoring };
         self.check_users(&collection);
         self.collections.push(collection);
@@ -253,7 +265,7 @@ fn run_sequence(seed: u64) {
         backup_dir: backup_dir.path(),
         random_bytes: blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof(),
         collections: Vec::new(),
-        lineages: Vec::new(),
+        deleted: Vec::new(),
         backups: Vec::new(),
     };
     model.create("c0".to_owned());

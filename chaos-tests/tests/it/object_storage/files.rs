@@ -148,6 +148,7 @@ fn list_header(cluster: u128, log_position: u64) -> ErasureListHeader {
         entries_digest: 0,
         pages: 0,
         blake3: blake3::hash(b"").to_string(),
+        extension: None,
     };
     ErasureListHeader::new(&BackupKey::new(&DataKey::from_bytes([1; 32]), &Default::default()), summary).unwrap()
 }

@@ -10,6 +10,7 @@ use docent_backup::collections::{self, CollectionSelection};
 use docent_backup::erasure_list::{self, ErasureListFile, ErasureListOptions};
 use docent_backup::manifest::StoredBackup;
 use docent_backup::restore::RestoreResult;
+use docent_backup::succession::DeclaredRoles;
 use docent_backup::{create, expire, manifest, restore};
 use docent_object_storage::Location;
 use docent_object_storage::collection_folders::COLLECTIONS_FOLDER;
@@ -24,7 +25,8 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, clap::Subcommand)]
 pub enum BackupCommand {
     /// Back up the data, the live model, the experiments and the settings into DIR/NAME, encrypted under the data key,
-    /// and update the list of erasures and opt-outs in DIR. It covers every collection unless one is named
+    /// and update the list of erasures, opt-outs, blocks and take-downs in DIR. It covers every collection unless one
+    /// is named
     Create {
         /// Directory or s3:// URL that holds backups; a directory is created with mode 0700
         #[arg(value_parser = LocationParser)]
@@ -61,7 +63,7 @@ pub enum BackupCommand {
         args: VerifyArgs,
     },
     /// Restore into a new, empty cluster of any size with the settings from `backup show --settings`. It applies the
-    /// list of erasures and opt-outs first, and returns once the model serves. If interrupted, run it again to resume.
+    /// erasure list first, and returns once the model serves. If interrupted, run it again to resume.
     /// With --collection, restore a copy under that name, also beside the running original
     Restore {
         /// Directory or s3:// URL of the backup
@@ -102,6 +104,14 @@ pub struct ErasureListArgs {
     /// back, and their later opt-outs are lost
     #[arg(long)]
     allow_missing_erasure_list: bool,
+    /// Name or id of a restored collection that has taken the place of the backup's, so that its erasures, opt-outs,
+    /// blocks and take-downs apply; may be repeated. The restore asks for this where it cannot tell
+    #[arg(long, value_name = "COLLECTION")]
+    replaced_by: Vec<String>,
+    /// Name or id of a restored collection that was only a staging or test copy, so that they do not apply; may be
+    /// repeated
+    #[arg(long, value_name = "COLLECTION")]
+    ignore_copy: Vec<String>,
 }
 
 impl ErasureListArgs {
@@ -109,6 +119,7 @@ impl ErasureListArgs {
         ErasureListOptions {
             files: self.erasure_list.clone(),
             allows_missing_list: self.allow_missing_erasure_list,
+            declared_roles: DeclaredRoles { replacements: self.replaced_by.clone(), copies: self.ignore_copy.clone() },
             ..Default::default()
         }
     }
@@ -261,9 +272,12 @@ fn backup_json(path: &Location, manifest: &manifest::BackupManifest, damage: Opt
 
 /// Describes an erasure list for `--output json`.
 fn erasure_list_json(list: &ErasureListFile, now_ms: i64) -> Value {
+    let extension = list.summary.extension.as_ref();
     json!({
         "path": list.location.to_string(), "created_ms": list.summary.created_ms, "age_s": list.age_s(now_ms),
         "erasures": list.summary.erasures, "opt_outs": list.summary.opt_outs,
+        "blocks": extension.map(|extension| extension.blocks),
+        "take_downs": extension.map(|extension| extension.take_downs),
     })
 }
 
@@ -494,11 +508,16 @@ fn print_restored(backup: &StoredBackup, target: &CollectionName, result: &Resto
         RestoreResult::Restored(lists) => {
             output::print_line(format!("restored {contents} from {path}; every digest matches the backup"));
             output::print_line(format!("the {subject} serves with {}", describe_serving_state(manifest)));
-            // The list of a copy says nothing about how recent the erasures of its original are.
-            let is_of_source = |list: &ErasureListFile| list.summary.lineage.latest() == manifest.lineage.latest();
+            // The list of an ancestor says nothing about how recent the erasures of its copy are.
+            let is_of_source = |list: &ErasureListFile| list.summary.lineage.includes(&manifest.lineage);
             if let Some(newest) = lists.iter().max_by_key(|list| (is_of_source(list), list.summary.created_ms)) {
+                let mut applied = "opt-outs, blocks and take-downs";
+                if newest.summary.extension.is_none() {
+                    applied = "opt-outs";
+                    output::print_note("the erasure list has no blocks or take-downs; repeat those since the backup");
+                }
                 output::print_line(format!(
-                    "left out the erased users and applied the opt-outs; repeat those made in the last {}, since {}",
+                    "left out the erased users and applied the {applied}; repeat those made in the last {}, since {}",
                     newest.format_age(SystemClock::default().now_ms()),
                     output::format_time(newest.summary.created_ms)
                 ));

@@ -8,6 +8,7 @@ use crate::local::layout::{LocalClusterLayout, RequestedTopology};
 use crate::local::readiness;
 use crate::output::{self, TerminalObserver};
 use crate::signals::ShutdownSignals;
+use docent_backup::erasure_list::ErasureListOptions;
 use docent_backup::manifest::{BackupManifest, StoredBackup};
 use docent_backup::{collections, restore};
 use docent_client::{ClusterClient, GrpcClient};
@@ -121,8 +122,9 @@ async fn restore_and_query(
 ) -> Result<QuerySample> {
     readiness::wait_until_ready(layout, members, TIMEOUT).await.map_err(inconclusive)?;
     let cluster = layout.client(1, TIMEOUT)?;
+    let options = ErasureListOptions { applies_undecided_lists: true, ..lists.options() };
     let work = async {
-        restore::restore_backup(&cluster, &TerminalObserver, backup, &lists.options(), true).await?;
+        restore::restore_backup(&cluster, &TerminalObserver, backup, &options, true).await?;
         let collection = collections::client_for(&cluster, &backup.manifest.collection.name);
         // A collection that the restore has just created may not serve yet.
         let deadline = Deadline::after(TIMEOUT);

@@ -9,6 +9,8 @@ pub enum Feature {
     PublicAnonymity,
     /// Jobs choose the goal from the likes that a backend has reported.
     ReportedGoal,
+    /// An erasure list also has blocks and take-downs, and is written soon after each change.
+    ExtendedErasureLists,
     /// A user's record keeps the periods in which they had opted out of collection.
     OptOutPeriods,
     /// A deleted variant keeps the name of its product, and exports carry the tombstones of items.
@@ -34,6 +36,7 @@ impl Feature {
             Feature::PublicAnonymity
             | Feature::ReportedGoal
             | Feature::OptOutPeriods
+            | Feature::ExtendedErasureLists
             | Feature::DeletedVariantProducts
             | Feature::ErasedOrderExports
             | Feature::FutureEventErasures

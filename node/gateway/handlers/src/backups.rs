@@ -19,7 +19,7 @@ use docent_types::command::{
     ItemCommand, ItemOutcome, RestoreChunk, RestoreEnd, RestoreOutcome, UserCommand, UserOutcome,
 };
 use docent_types::metadata::ClusterMetadata;
-use docent_types::{ClusterId, Error, ErrorKind, Keyspace, Result, ShardId, SlotRange, codec};
+use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, SlotRange, codec};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -197,8 +197,9 @@ impl<'a> BackupHandlers<'a> {
         if current.is_some_and(|current| current == source.with_descendant(current.latest())) {
             return Ok(());
         }
-        let id = entropy::u128().map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
-        let report = BackupReport::restoring(source.with_descendant(ClusterId(id)));
+        let random = entropy::u128().map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+        let id = ClusterLineage::restored_id(self.gateway.clock().now_ms(), random);
+        let report = BackupReport::restoring(source.with_descendant(id));
         self.gateway.change_cluster_metadata(CoordinatorRequest::ReportBackups(report)).await
     }
 

@@ -1,29 +1,42 @@
-//! Streams the encrypted list of all erasures and opt-outs (decision 0068).
+//! Streams the encrypted list of all erasures, opt-outs, blocks and take-downs (decision 0068).
 
-use crate::data::export::{ExportReadPoint, ShardExporter};
+use crate::data::export::{ExportReadPoint, PageStream, ShardExporter};
 use crate::gateway::Gateway;
 use crate::routing::router::RetryPolicy;
 use docent_api::operations::Operation;
 use docent_proto::internal::shard::{ExportKind, ExportPage, RestoreStatus, ShardRequest, ShardResponse};
-use docent_runtime::entropy;
+use docent_runtime::{Deadline, entropy};
 use docent_security::backup_key::{BackupKey, PageContext};
-use docent_security::erasure_list::{ErasureListHeader, ErasureListPart, ErasureListSummary, hash_page};
+use docent_security::erasure_list::{
+    ErasureListExtension, ErasureListHeader, ErasureListPart, ErasureListSummary, MAX_ACTIVE_COLLECTIONS, hash_page,
+};
 use docent_types::backup::{ErasureListEntry, UNFINISHED_RESTORE_FIELD};
+use docent_types::metadata::ClusterMetadata;
+use docent_types::upgrade::Feature;
 use docent_types::user::Consent;
-use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, codec};
+use docent_types::{ClusterId, Error, ErrorKind, Keyspace, Result, SLOTS, codec};
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
+use futures::stream::{BoxStream, Fuse};
 use futures::{StreamExt, TryStreamExt};
+use std::time::Duration;
 
 /// A page is sealed once its entries have this many bytes. Shards send at most 1 MiB at a time.
 const PAGE_BYTES: usize = 256 << 10;
 
+/// The parts of a list. No page has entries of both.
+#[derive(Clone, Copy)]
+enum ListSection {
+    Erasures,
+    Exclusions,
+}
+
 /// Packs the entries that the shards send into sealed pages, and sums them up.
 struct ErasureListBuilder {
     key: BackupKey,
-    shard_pages: BoxStream<'static, Result<ExportPage>>,
-    /// Whether `shard_pages` has ended.
-    has_read_all: bool,
+    /// The erasures and opt-outs. This stream holds the export's permit.
+    erasures: Fuse<PageStream<ExportPage>>,
+    /// The blocks and take-downs.
+    exclusions: Fuse<PageStream<ExportPage>>,
     summary: ErasureListSummary,
     pages_hasher: blake3::Hasher,
     entries_hasher: blake3::Hasher,
@@ -34,23 +47,11 @@ struct ErasureListBuilder {
 impl ErasureListBuilder {
     /// Returns the next sealed page, or `None` after the last.
     async fn next_page(&mut self) -> Result<Option<Vec<u8>>> {
-        let mut entries = Vec::new();
-        let mut bytes = 0;
-        while bytes < PAGE_BYTES && !self.has_read_all {
-            match self.shard_pages.try_next().await? {
-                Some(ExportPage::ErasureList(more)) => {
-                    bytes += more.iter().map(|entry| self.count_entry(entry)).sum::<usize>();
-                    entries.extend(more);
-                }
-                Some(ExportPage::ErasureListEnd { slots, max_sequence }) => {
-                    let slot_count = slots.end - slots.first;
-                    let position = max_sequence.saturating_mul(slot_count.into());
-                    self.complete_slots += u32::from(slot_count);
-                    self.summary.log_position = self.summary.log_position.saturating_add(position);
-                }
-                Some(_) => return Err(Error::new(ErrorKind::Internal, "a shard sent a page of another export")),
-                None => self.has_read_all = true,
-            }
+        let mut entries = self.read_entries(ListSection::Erasures).await?;
+        if entries.is_empty() {
+            entries = self.read_entries(ListSection::Exclusions).await?;
+        } else if let Some(extension) = &mut self.summary.extension {
+            extension.erasure_pages += 1;
         }
         if entries.is_empty() {
             return Ok(None);
@@ -62,6 +63,33 @@ impl ErasureListBuilder {
         Ok(Some(page))
     }
 
+    /// Returns the entries of a section's next page, or none after its last.
+    async fn read_entries(&mut self, section: ListSection) -> Result<Vec<ErasureListEntry>> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        while bytes < PAGE_BYTES {
+            let shard_pages = match section {
+                ListSection::Erasures => &mut self.erasures,
+                ListSection::Exclusions => &mut self.exclusions,
+            };
+            match shard_pages.try_next().await? {
+                Some(ExportPage::ErasureList(more)) => {
+                    bytes += more.iter().map(|entry| self.count_entry(entry)).sum::<usize>();
+                    entries.extend(more);
+                }
+                Some(ExportPage::ErasureListEnd { slots, max_sequence }) => {
+                    let slot_count = slots.end - slots.first;
+                    let position = max_sequence.saturating_mul(slot_count.into());
+                    self.complete_slots += u32::from(slot_count);
+                    self.summary.log_position = self.summary.log_position.saturating_add(position);
+                }
+                Some(_) => return Err(Error::new(ErrorKind::Internal, "a shard sent a page of another export")),
+                None => break,
+            }
+        }
+        Ok(entries)
+    }
+
     /// Adds an entry to the summary, and returns its encoded size.
     fn count_entry(&mut self, entry: &ErasureListEntry) -> usize {
         match entry {
@@ -69,6 +97,10 @@ impl ErasureListBuilder {
             ErasureListEntry::OptOut { consent, .. } => {
                 self.summary.opt_outs += u64::from(*consent != Consent::default())
             }
+            ErasureListEntry::Blocks { item_ids, .. } => {
+                self.summary.extension.get_or_insert_default().blocks += item_ids.len() as u64;
+            }
+            ErasureListEntry::TakeDown(_) => self.summary.extension.get_or_insert_default().take_downs += 1,
         }
         let encoded = codec::encode(entry);
         self.entries_hasher.update(&encoded);
@@ -126,10 +158,22 @@ impl<'a> ErasureListExporter<'a> {
         Ok(())
     }
 
+    /// Streams the blocks and take-downs, as each shard has them when it is reached.
+    fn export_exclusions(self) -> Result<PageStream<ExportPage>> {
+        let view = self.gateway.metadata_view()?;
+        let shards = [view.shards(Keyspace::Users), view.shards(Keyspace::Items)].concat();
+        let deadline = Deadline::after(Duration::from_millis(self.gateway.settings().export_deadline_ms));
+        let gateway = self.gateway.clone();
+        let streams = futures::stream::iter(shards).then(move |shard| {
+            ShardExporter::new(&gateway).export_slots_of(shard, ExportKind::Exclusions, None, deadline)
+        });
+        Ok(streams.try_flatten().boxed())
+    }
+
     /// Streams the erasure list, as of a new snapshot in which no merge or erasure is half done. Its header comes last.
     ///
     /// # Errors
-    /// `Overloaded` if too many exports are running; `Unavailable` if a user shard has no leader; `Conflict` for
+    /// `Overloaded` if too many exports are running; `Unavailable` if a shard has no leader; `Conflict` for
     /// [`UNFINISHED_RESTORE_FIELD`] if one is being restored. An error ends the stream.
     pub fn export_erasure_list(self) -> BoxFuture<'a, Result<BoxStream<'static, Result<ErasureListPart>>>> {
         Box::pin(async move {
@@ -148,9 +192,17 @@ impl<'a> ErasureListExporter<'a> {
             let cluster = metadata.cluster.as_ref();
             let cluster = cluster.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has no shards yet"))?;
             let id = entropy::bytes().map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+            let lineage = self.gateway.collection().lineage(cluster.id);
+            let mut extension = None;
+            let mut exclusions = futures::stream::empty().boxed();
+            if metadata.supports(Feature::ExtendedErasureLists) {
+                let active_collections = list_active_collections(&metadata, cluster.id, lineage.origin());
+                extension = Some(ErasureListExtension { active_collections, ..ErasureListExtension::default() });
+                exclusions = self.export_exclusions()?;
+            }
             let summary = ErasureListSummary {
                 id: u64::from_be_bytes(id),
-                lineage: self.gateway.collection().lineage(cluster.id),
+                lineage,
                 data_key_fingerprint: self.gateway.data_key().fingerprint().to_string(),
                 placement_key_fingerprint: placement_key_fingerprint(&cluster.placement_key),
                 created_ms,
@@ -160,12 +212,13 @@ impl<'a> ErasureListExporter<'a> {
                 entries_digest: 0,
                 pages: 0,
                 blake3: String::new(),
+                extension,
             };
             let digest_key = self.gateway.data_key().derive_key("docent 2026-12 digests of erasure lists");
             let builder = ErasureListBuilder {
                 key: self.gateway.backup_key(),
-                shard_pages,
-                has_read_all: false,
+                erasures: shard_pages.fuse(),
+                exclusions: exclusions.fuse(),
                 summary,
                 pages_hasher: blake3::Hasher::new(),
                 entries_hasher: blake3::Hasher::new_keyed(&digest_key),
@@ -174,6 +227,13 @@ impl<'a> ErasureListExporter<'a> {
             Ok(futures::stream::try_unfold(Some(builder), next_part).boxed())
         })
     }
+}
+
+/// Returns [`ErasureListExtension::active_collections`]. The oldest are kept, because they are the others' originals.
+fn list_active_collections(metadata: &ClusterMetadata, cluster: ClusterId, origin: ClusterId) -> Vec<String> {
+    let lineages = metadata.collections.active().map(|collection| collection.lineage(cluster));
+    let related = lineages.filter(|lineage| lineage.origin() == origin);
+    related.take(MAX_ACTIVE_COLLECTIONS).map(|lineage| lineage.latest().to_string()).collect()
 }
 
 /// Returns a hexadecimal hash that shows whether two clusters have the same placement key, without revealing the key.

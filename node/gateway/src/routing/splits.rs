@@ -188,6 +188,7 @@ fn owner_of_item_command(view: &MetadataView, command: &ItemCommand) -> Option<S
         ItemCommand::Digest
         | ItemCommand::Restore(_)
         | ItemCommand::RestoreDone(_)
+        | ItemCommand::RestoreTakeDowns { .. }
         | ItemCommand::UndoImport { .. }
         | ItemCommand::Split(_) => return None,
     };

@@ -6,10 +6,12 @@
 //! | [`import`] | partial updates by imports, their undo log, and the rows of stores |
 //! | [`deleted_labels`] | what a tombstone keeps of an item |
 //! | `conditional_writes` | writes that need an expected revision, or must not be late |
+//! | [`listed_take_downs`] | the take-downs in the erasure list, and their effect on a restore |
 //! | `restored_records` | the records of a backup |
 
 mod conditional_writes;
 pub mod deleted_labels;
 pub mod import;
+pub mod listed_take_downs;
 mod restored_records;
 pub mod state_machine;

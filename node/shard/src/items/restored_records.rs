@@ -2,12 +2,12 @@
 
 use crate::items::import::UndoRecord;
 use crate::items::import::store_rows::StoreRecord;
+use crate::items::listed_take_downs::put_restored_record;
 use crate::items::state_machine::ItemShard;
 use crate::layout::key::{ParsedKey, RecordKind};
 use crate::layout::record::{DeletedRecord, ItemRecord, decode};
 use crate::lifecycle::restore::RestoreTarget;
 use crate::state::view::Transaction;
-use bytes::Bytes;
 use docent_types::{Keyspace, Result};
 
 impl RestoreTarget for ItemShard {
@@ -25,7 +25,7 @@ impl RestoreTarget for ItemShard {
 
     fn put_records(tx: &mut Transaction<'_>, records: &[(&[u8], &[u8])], _is_first: bool) -> Result<()> {
         for (key, value) in records {
-            tx.put(key.to_vec(), Bytes::copy_from_slice(value));
+            put_restored_record(tx, key, value)?;
         }
         Ok(())
     }

@@ -61,7 +61,13 @@ impl ItemShard {
             return Ok((ItemOutcome::NotServing, ApplyEffects::default()));
         }
 
-        let is_restore = matches!(command, ItemCommand::Digest | ItemCommand::Restore(_) | ItemCommand::RestoreDone(_));
+        let is_restore = matches!(
+            command,
+            ItemCommand::Digest
+                | ItemCommand::RestoreTakeDowns { .. }
+                | ItemCommand::Restore(_)
+                | ItemCommand::RestoreDone(_)
+        );
         if !is_restore && restore::read_lineage(tx, Keyspace::Items)?.is_some_and(|lineage| !lineage.is_complete) {
             return Ok((ItemOutcome::Restoring, ApplyEffects::default()));
         }
@@ -122,6 +128,10 @@ impl ItemShard {
             }
             // If idempotent commands are nested, only the outermost key counts.
             ItemCommand::Idempotent { command, .. } => self.execute(tx, *command),
+            ItemCommand::RestoreTakeDowns { restore, item_ids } => {
+                let outcome = self.restore_take_downs(tx, restore, &item_ids)?;
+                Ok((ItemOutcome::Restore(outcome), ApplyEffects::default()))
+            }
             ItemCommand::Restore(chunk) => {
                 let outcome = restore::apply_chunk::<Self>(tx, self.hasher, &chunk)?;
                 Ok((ItemOutcome::Restore(outcome), ApplyEffects::default()))

@@ -34,7 +34,7 @@ pub struct RestoreLineage {
     pub(crate) record_count: u64,
     pub(crate) content_digest: [u8; 32],
     /// Whether entries of an erasure list have been stored.
-    pub(crate) has_erasure_list: bool,
+    has_erasure_list: bool,
     /// The last key restored so far; empty before the first record and once the restore is complete.
     last_key: Vec<u8>,
 }
@@ -229,6 +229,25 @@ pub(crate) fn apply_chunk<Target: RestoreTarget>(
     lineage.record_count = chain.record_count;
     lineage.content_digest = chain.digest;
     lineage.next_chunk += 1;
+    tx.put(key::lineage(keyspace), encode(&lineage));
+    Ok(RestoreOutcome::NextChunk(lineage.next_chunk))
+}
+
+/// Lets `store` write entries of an erasure list, if the shard is closed for this restore and has no records of it yet.
+pub(crate) fn store_listed_entries(
+    tx: &mut Transaction<'_>,
+    keyspace: Keyspace,
+    restore: RestoreId,
+    store: impl FnOnce(&mut Transaction<'_>) -> Result<()>,
+) -> Result<RestoreOutcome> {
+    let stored = read_lineage(tx, keyspace)?;
+    let mut lineage = match lineage_for_chunk(tx, stored, restore, 1)? {
+        Ok(lineage) => lineage,
+        Err(RestoreOutcome::NextChunk(next)) => return Ok(RestoreOutcome::OutOfOrder(next)),
+        Err(outcome) => return Ok(outcome),
+    };
+    store(tx)?;
+    lineage.has_erasure_list = true;
     tx.put(key::lineage(keyspace), encode(&lineage));
     Ok(RestoreOutcome::NextChunk(lineage.next_chunk))
 }

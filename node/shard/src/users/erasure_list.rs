@@ -11,6 +11,7 @@ use crate::lifecycle::digest::ContentHashChain;
 use crate::lifecycle::restore::{self, read_frame, write_frame};
 use crate::state::view::{StateView, Transaction};
 use crate::users::erasure::{self, read_mark};
+use crate::users::listed_blocks::add_blocks;
 use crate::users::state_machine::UserShard;
 use bytes::Bytes;
 use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId};
@@ -151,19 +152,17 @@ impl UserShard {
     }
 
     /// Stores entries of the erasure list in a shard that is closed for this restore and has no records of it yet.
-    /// Entries may be repeated and may come in any order.
+    /// Entries may be repeated and may come in any order, except that blocks follow all erasures.
     pub(crate) fn restore_erasure_list(
         &self,
         tx: &mut Transaction<'_>,
         restore: RestoreId,
         entries: Vec<ErasureListEntry>,
     ) -> Result<RestoreOutcome> {
-        let stored = restore::read_lineage(tx, Keyspace::Users)?;
-        let mut lineage = match restore::lineage_for_chunk(tx, stored, restore, 1)? {
-            Ok(lineage) => lineage,
-            Err(RestoreOutcome::NextChunk(next)) => return Ok(RestoreOutcome::OutOfOrder(next)),
-            Err(outcome) => return Ok(outcome),
-        };
+        restore::store_listed_entries(tx, Keyspace::Users, restore, |tx| self.store_entries(tx, entries))
+    }
+
+    fn store_entries(&self, tx: &mut Transaction<'_>, entries: Vec<ErasureListEntry>) -> Result<()> {
         let mut hash_keys = BTreeSet::new();
         for entry in entries {
             match entry {
@@ -181,21 +180,25 @@ impl UserShard {
                     user.was_erased = true;
                     tx.put(self.key(RecordKind::User, &user_id), encode(&user));
                 }
+                ErasureListEntry::Blocks { user_id, erased_ms, item_ids } => {
+                    self.restore_blocks(tx, &user_id, erased_ms, &item_ids)?;
+                }
+                // The gateway sends these to the item shards.
+                ErasureListEntry::TakeDown(_) => {}
             }
         }
         if !hash_keys.is_empty() {
             add_imported_hash_keys(tx, hash_keys)?;
         }
-        lineage.has_erasure_list = true;
-        tx.put(key::lineage(Keyspace::Users), encode(&lineage));
-        Ok(RestoreOutcome::NextChunk(lineage.next_chunk))
+        Ok(())
     }
 }
 
 /// Stores a valid record of a backup, together with the restrictions that the erasure list has stored under its key.
 pub(crate) fn put_restored_record(tx: &mut Transaction<'_>, key: &[u8], value: &[u8]) -> Result<()> {
-    match key::parse(key).map(|parsed| parsed.kind) {
-        Some(RecordKind::User) => {
+    let parsed = key::parse(key).ok_or_else(|| corruption_error("a key in a backup is malformed"))?;
+    match parsed.kind {
+        RecordKind::User => {
             let mut user: UserRecord = decode("user", value)?;
             // An alias has no consent of its own.
             if let Some(listed) = tx.get(key)?
@@ -204,12 +207,17 @@ pub(crate) fn put_restored_record(tx: &mut Transaction<'_>, key: &[u8], value: &
                 let listed: UserRecord = decode("user", &listed)?;
                 user.add_opt_outs(listed.consent, &listed.opt_out_periods);
             }
+            // Nor has it blocks.
+            if user.merge_target.as_ref().is_some_and(|target| target.is_committed) {
+                tx.delete([key::prefix(parsed.slot, RecordKind::Blocks).as_slice(), parsed.suffix].concat());
+            }
             tx.put(key.to_vec(), encode(&user));
         }
-        Some(RecordKind::Erased | RecordKind::ImportedErasure) => {
+        RecordKind::Blocks if tx.contains(key)? => add_blocks(tx, key, decode("block list", value)?)?,
+        RecordKind::Erased | RecordKind::ImportedErasure => {
             erasure::add_mark(tx, key.to_vec(), decode::<ErasedRecord>("mark of an erased user", value)?)?;
         }
-        Some(RecordKind::ImportedErasureKeys) => {
+        RecordKind::ImportedErasureKeys => {
             add_imported_hash_keys(tx, decode("list of erasure hash keys", value)?)?;
         }
         _ => tx.put(key.to_vec(), Bytes::copy_from_slice(value)),

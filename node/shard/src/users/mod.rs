@@ -23,6 +23,7 @@
 //! | [`erasure`] | erasing users, and the marks that keep their data from coming back |
 //! | [`purge`] | the marks of purges, the receipts of erasures, and the events that a leader rejects |
 //! | [`erasure_list`] | the list of erasures and opt-outs, and its effect on a restore |
+//! | `listed_blocks` | the blocks in that list |
 //! | `restored_records` | the records of a backup |
 
 pub mod browser_quota;
@@ -36,6 +37,7 @@ pub mod event_expiry;
 mod forwarded_writes;
 mod import;
 mod impressions;
+mod listed_blocks;
 pub mod merge;
 mod opt_outs;
 pub mod order_lines;

@@ -1,6 +1,6 @@
 //! Tests that a restore which applies a later erasure list brings back no erased user and undoes no opt-out.
 
-use crate::support::{apply_users, event, user_id, user_shard};
+use crate::support::{apply_users, event, item_id, user_id, user_shard};
 use docent_shard::lifecycle::digest::compute_digest;
 use docent_shard::lifecycle::restore::read_backup_page;
 use docent_shard::users::erasure_list::FilteredChunk;
@@ -66,7 +66,17 @@ impl TestShard {
     }
 
     fn erasure_list(&self) -> Vec<ErasureListEntry> {
-        (0..SLOTS).flat_map(|slot| user_shard().erasure_list(&self.state, Slot(slot)).unwrap()).collect()
+        let erasures = (0..SLOTS).flat_map(|slot| user_shard().erasure_list(&self.state, Slot(slot)).unwrap());
+        erasures.chain(self.listed_blocks()).collect()
+    }
+
+    fn listed_blocks(&self) -> Vec<ErasureListEntry> {
+        (0..SLOTS).flat_map(|slot| user_shard().list_blocks(&self.state, Slot(slot)).unwrap()).collect()
+    }
+
+    fn set_blocks(&mut self, user: u8, items: &[u8]) {
+        let blocks = items.iter().copied().map(item_id).collect();
+        self.apply(UserCommand::SetBlocks { user_id: user_id(user), blocks });
     }
 
     /// Filters and applies a page as a leader does, and appends the proposed records to `log`.
@@ -90,10 +100,14 @@ impl TestShard {
 
 /// Restores `backup`, one record per page, with the erasure list of `later`. Returns the shard and the proposed records.
 fn restore(backup: &TestShard, later: &TestShard) -> (TestShard, Vec<u8>) {
+    restore_with_entries(backup, later.erasure_list())
+}
+
+fn restore_with_entries(backup: &TestShard, entries: Vec<ErasureListEntry>) -> (TestShard, Vec<u8>) {
     let mut restored = TestShard::default();
     let mut log = Vec::new();
     restored.restore_page(RESTORE, 0, &BackupRecords::default(), &mut log);
-    restored.apply(UserCommand::RestoreErasureList { restore: RESTORE, entries: later.erasure_list() });
+    restored.apply(UserCommand::RestoreErasureList { restore: RESTORE, entries });
 
     let mut chunk_count = 1;
     let mut after = None;
@@ -116,6 +130,36 @@ fn restore(backup: &TestShard, later: &TestShard) -> (TestShard, Vec<u8>) {
 
 fn has_item(log: &[u8], item: u8) -> bool {
     log.windows(3).any(|window| window == [2, b'i', b'0' + item])
+}
+
+#[test]
+fn later_blocks_are_added_under_every_id_unless_their_user_was_erased_after_them() {
+    let mut backup = TestShard::default();
+    for user in 0..6 {
+        backup.add_events(user, user, 10);
+    }
+    backup.set_blocks(0, &[1]);
+    backup.merge(1, 0);
+    assert_eq!(restore(&backup, &backup).0.digest().content, backup.digest().content);
+
+    let mut original = backup.clone();
+    original.set_blocks(0, &[2]);
+    original.merge(2, 0);
+    for user in [3, 4, 6] {
+        original.set_blocks(user, &[3]);
+    }
+    let mut replacement = original.clone();
+    replacement.erase(3, 20);
+    replacement.erase(4, 20);
+    replacement.set_blocks(4, &[4]);
+
+    let (restored, _) = restore_with_entries(&backup, [replacement.erasure_list(), original.listed_blocks()].concat());
+    let expected: [&[u8]; 7] = [&[1, 2], &[], &[2], &[], &[4], &[], &[3]];
+    for (user, items) in (0..).zip(expected) {
+        let blocks = user_shard().blocks(&restored.state, &user_id(user)).unwrap();
+        assert_eq!(blocks, Vec::from_iter(items.iter().copied().map(item_id)), "user {user}");
+    }
+    assert_eq!(restored.user(3), None);
 }
 
 #[test]

@@ -87,7 +87,10 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
         ItemCommand::Digest => {}
         ItemCommand::Split(_) => unreachable!("the steps of a split are tested in splits.rs"),
         ItemCommand::Idempotent { command, .. } => return model(items, *command),
-        ItemCommand::Restore(_) | ItemCommand::RestoreDone(_) | ItemCommand::IfRevision { .. } => {
+        ItemCommand::Restore(_)
+        | ItemCommand::RestoreDone(_)
+        | ItemCommand::RestoreTakeDowns { .. }
+        | ItemCommand::IfRevision { .. } => {
             unreachable!("these commands are tested in restore.rs and users.rs")
         }
     }

@@ -1,16 +1,16 @@
 //! Verifies an erasure list, and stores it in the shards of a restore (decision 0068).
 
-use super::{BackupHandlers, to_restore_status};
+use super::BackupHandlers;
 use docent_api::operations::Operation;
 use docent_gateway::routing::concurrent::try_join_all;
-use docent_gateway::routing::router::RetryPolicy;
 use docent_gateway::routing::shard_map::ShardMap;
-use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
+use docent_proto::internal::shard::ShardRequest;
 use docent_security::backup_key::PageContext;
 use docent_security::erasure_list::ErasureListHeader;
 use docent_types::backup::{ErasureListEntry, RestoreId};
-use docent_types::command::{UserCommand, UserOutcome};
-use docent_types::{Keyspace, Result, ShardId, codec};
+use docent_types::command::{ItemCommand, UserCommand};
+use docent_types::upgrade::Feature;
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, ShardId, codec};
 use futures::future::BoxFuture;
 
 impl<'a> BackupHandlers<'a> {
@@ -23,8 +23,8 @@ impl<'a> BackupHandlers<'a> {
         self.gateway.admit(Operation::VerifyErasureList, work)
     }
 
-    /// Stores one sealed page of a list in the user shards, which must be closed for `restore` and have none of its
-    /// records yet. The call can be repeated.
+    /// Stores one sealed page of a list in the shards, which must be closed for `restore` and have none of its records
+    /// yet. The call can be repeated. Pages with blocks must follow the erasures of all lists.
     ///
     /// # Errors
     /// `Corrupt` if the page is not authentic; `Conflict` if a shard is in another state.
@@ -47,11 +47,18 @@ impl<'a> BackupHandlers<'a> {
     fn group_entries_by_shard(self, entries: Vec<ErasureListEntry>) -> Result<ShardMap<Vec<ErasureListEntry>>> {
         let view = self.gateway.metadata_view()?;
         let mut groups: ShardMap<Vec<ErasureListEntry>> = ShardMap::default();
+        let is_extended = view.cluster_metadata.supports(Feature::ExtendedErasureLists);
         for entry in entries {
             let shards = match &entry {
                 ErasureListEntry::Erasure { slot, .. } => vec![view.shard_for_slot(Keyspace::Users, *slot)?],
                 ErasureListEntry::ImportedErasure(_) => view.shards(Keyspace::Users),
                 ErasureListEntry::OptOut { user_id, .. } => vec![view.user_shard(user_id)?],
+                _ if !is_extended => {
+                    let message = "the erasure list has a newer format than the cluster; run `docent upgrade finalize`";
+                    return Err(Error::new(ErrorKind::Conflict, message));
+                }
+                ErasureListEntry::Blocks { user_id, .. } => vec![view.user_shard(user_id)?],
+                ErasureListEntry::TakeDown(item_id) => vec![view.item_shard(item_id)?],
             };
             for shard in shards {
                 groups.push(shard, entry.clone());
@@ -61,18 +68,22 @@ impl<'a> BackupHandlers<'a> {
     }
 
     async fn restore_entries(self, shard: ShardId, restore: RestoreId, entries: Vec<ErasureListEntry>) -> Result<()> {
-        let command = UserCommand::RestoreErasureList { restore, entries };
-        let request = ShardRequest::WriteUsers { shard, command };
-        match self
-            .gateway
-            .router()
-            .call_leader(shard, &request, RetryPolicy::Deduplicated, self.gateway.write_deadline())
-            .await?
-        {
-            ShardResponse::WroteUsers { outcome: UserOutcome::Restore(outcome), .. } => {
-                to_restore_status(shard, restore, outcome).map(drop)
+        let request = match shard.keyspace {
+            Keyspace::Users => {
+                ShardRequest::WriteUsers { shard, command: UserCommand::RestoreErasureList { restore, entries } }
             }
-            _ => Err(unexpected_shard_response(shard)),
-        }
+            Keyspace::Items => {
+                let item_ids = entries.into_iter().filter_map(taken_down_item).collect();
+                ShardRequest::WriteItems { shard, command: ItemCommand::RestoreTakeDowns { restore, item_ids } }
+            }
+        };
+        self.send_restore_step(shard, restore, request).await.map(drop)
+    }
+}
+
+fn taken_down_item(entry: ErasureListEntry) -> Option<ItemId> {
+    match entry {
+        ErasureListEntry::TakeDown(item_id) => Some(item_id),
+        _ => None,
     }
 }

@@ -718,6 +718,7 @@ impl FakeClusterState {
             | ExportKind::State
             | ExportKind::Erasures
             | ExportKind::StoreRows
+            | ExportKind::Exclusions
             | ExportKind::OrderHints
             | ExportKind::DeletedItems
             | ExportKind::StoredRecommendations { .. }

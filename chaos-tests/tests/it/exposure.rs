@@ -57,6 +57,12 @@ fn add_items(client: &NodeClient, numbers: impl IntoIterator<Item = usize>) {
     must(client.put("/v1/items", &json!({ "items": items })));
 }
 
+/// Adds items that belong to no category, brand or product.
+fn add_unrelated_items(client: &NodeClient, numbers: &[usize]) {
+    let items = numbers.iter().map(|item| json!({ "item_id": item.to_string(), "title": item.to_string() }));
+    must(client.put("/v1/items", &json!({ "items": Vec::from_iter(items) })));
+}
+
 fn event(user: usize, item: usize, event_type: &str, time_ms: i64) -> Value {
     json!({ "user_id": format!("u{user}"), "item_id": item.to_string(), "type": event_type, "timestamp": time_ms })
 }
@@ -92,8 +98,9 @@ impl EventLog {
         log
     }
 
-    /// Also has the events of the much-shown and the well-clicked item, which create these items.
-    fn with_outliers() -> EventLog {
+    /// Also has the events of the much-shown and the well-clicked item, and adds those to the catalog.
+    fn with_outliers(client: &NodeClient) -> EventLog {
+        add_unrelated_items(client, &[MUCH_SHOWN_ITEM, WELL_CLICKED_ITEM]);
         let mut log = EventLog::of_ordinary_items();
         for user in USERS {
             log.show(user, MUCH_SHOWN_ITEM, DAY_MS, user < 10);
@@ -155,6 +162,7 @@ fn wait_for_rate(client: &NodeClient, item: usize, condition: impl Fn(f64) -> bo
 /// Waits until the rates include all earlier events, by waiting for later ones on a temporary item. `marker` must be an
 /// unused item number.
 fn wait_for_counts(client: &NodeClient, marker: usize) {
+    add_unrelated_items(client, &[marker]);
     let mut log = EventLog::default();
     // These are enough users to include some of each shard.
     for user in 60..72 {
@@ -268,7 +276,7 @@ fn check_that_opt_out_and_erasure_remove_counts(client: &NodeClient) {
 fn lists_follow_click_rates_without_training_once_impressions_arrive() {
     let cluster = start_site(1);
     let client = cluster.client(0);
-    let log = EventLog::with_outliers();
+    let log = EventLog::with_outliers(&client);
     send(&client, &log.reads);
     check_that_reads_alone_change_nothing(&client);
 
@@ -302,7 +310,7 @@ fn clicks_alone_give_rates_and_unclicked_lists_move_none() {
     let client = cluster.client(0);
     let [unclicked_item, clicked_item] = [NEW_ITEMS.start, NEW_ITEMS.start + 1];
     add_items(&client, [unclicked_item, clicked_item]);
-    send(&client, &EventLog::with_outliers().reads);
+    send(&client, &EventLog::with_outliers(&client).reads);
     check_that_reads_alone_change_nothing(&client);
     for user in 20..72 {
         // With three more likes, the well-clicked item is still the less popular one.
@@ -488,7 +496,7 @@ fn hundreds_of_new_ids_or_of_one_ids_events_barely_move_a_rate() {
 #[test]
 fn rates_survive_the_death_of_a_leader_and_splits() {
     let mut cluster = start_site(3);
-    EventLog::with_outliers().send(&cluster.client(0));
+    EventLog::with_outliers(&cluster.client(0)).send(&cluster.client(0));
     wait_for_counts(&cluster.client(0), 100);
     // This rate rests on so few showings that it changes by more than 0.1 if a shard's counts are lost or doubled.
     let expected = item_rate(&cluster.client(0), WELL_CLICKED_ITEM).unwrap();

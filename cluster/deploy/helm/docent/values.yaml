@@ -64,7 +64,7 @@ node:
   # Drain a node before you lower this.
   replicas: 3
   # Any key of docs/reference/node-settings.md that the chart does not set itself, with tables as nested maps.
-  # Single sign-on is gateway.oidc (docs/single-sign-on.md). Mount its ca_file with extraVolumes.
+  # Single sign-on is gateway.oidc (docs/security.md). Mount its ca_file with extraVolumes.
   settings:
     telemetry:
       format: json

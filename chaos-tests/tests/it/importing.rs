@@ -346,6 +346,29 @@ pub(crate) fn run(cluster: &TestCluster, dir: &Path, name: &str, commands: &str)
     printed.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
+#[test]
+fn undoing_a_file_keeps_the_events_that_also_arrived_another_way() {
+    let cluster = crate::support::start_single_node();
+    let dir = tempfile::tempdir().unwrap();
+    let client = cluster.client(0);
+    let sent = client.ingest(&[json!({ "event_id": "api", "user_id": "ann", "item_id": "a", "type": "view" })]);
+    assert_eq!(sent.unwrap(), ["accepted"]);
+    let header = "event_id,user_id,item_id,type\n";
+    let wrong_rows = "api,ann,a,view\nshared,ann,b,view\nown,ann,c,view\nmerged,visitor,d,view\n";
+    write_file(dir.path(), "right.csv", format!("{header}shared,ann,b,view\n").as_bytes());
+    write_file(dir.path(), "wrong.csv", format!("{header}{wrong_rows}").as_bytes());
+    let docent = |commands: &str| run(&cluster, dir.path(), commands, commands);
+    docent("for file in wrong wrong right; do docent import csv $file.csv --confirm-reading; done");
+    crate::support::must(client.post("/v1/users/ann/merge", &json!({ "from": "visitor" })));
+
+    let printed = docent("docent import csv wrong.csv --undo");
+    assert!(printed.contains("wrong.csv ┆ events ┆ 2 ┆ 2"), "{printed}");
+    let stored = crate::support::must(client.get("/v1/users/ann/events"));
+    let mut item_ids: Vec<_> = stored["events"].as_array().unwrap().iter().map(|one| one["item_id"].as_str()).collect();
+    item_ids.sort_unstable();
+    assert_eq!(item_ids, [Some("a"), Some("b")]);
+}
+
 /// The undo works without the imported file, and retains events that came from other sources.
 #[test]
 fn an_import_can_be_undone_by_its_number() {

@@ -88,11 +88,7 @@ impl<'a> ActiveImport<'a> {
             // The first batch fails in the same way, and reports it.
             Err(error) if docent_client::is_tls_misconfigured(&error) => None,
             Err(error) => {
-                output::print_note(format!(
-                    "this import has no number ({}): --undo with the same file removes its events, but changes to \
-                     items cannot be undone",
-                    error.message
-                ));
+                output::print_note(format!("this import has no number, so it cannot be undone: {}", error.message));
                 None
             }
         }

@@ -246,7 +246,8 @@ impl ImportReport {
     }
 
     fn table(&self) -> comfy_table::Table {
-        let [accepted, duplicate] = if self.is_undo { ["undone", "not there"] } else { ["accepted", "duplicate"] };
+        let [accepted, duplicate] =
+            if self.is_undo { ["undone", "not there or from elsewhere"] } else { ["accepted", "duplicate"] };
         let header = ["source", "kind", accepted, duplicate, "not collected", "rejected", "seconds", "per second"];
         let rows = self.sources.iter().map(|source| {
             let counts = &source.counts;

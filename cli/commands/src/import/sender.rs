@@ -36,7 +36,7 @@ pub struct ImportTarget<'a> {
     pub lists_store_items: bool,
     /// Sends nothing, and counts every valid record as accepted.
     pub is_dry_run: bool,
-    /// Deletes events instead of adding them. Deleted events count as accepted, and missing ones as duplicates.
+    /// Deletes events instead of adding them. Deleted events count as accepted, and the others as duplicates.
     pub is_undo: bool,
     /// The import's registry entry, whose number is stored with its events and item changes.
     pub registry_entry: Option<&'a ActiveImport<'a>>,

@@ -266,7 +266,7 @@ impl Docent for GrpcService {
         let user_id = parse_user_id(user_id)?;
         let result = if undo {
             let item_ids = decode_list("undone_item_ids", undone_item_ids)?;
-            self.gateway.event_deleter().undo_events(user_id, selector, item_ids).await
+            self.gateway.event_deleter().undo_events_of_file(user_id, selector, item_ids).await
         } else if undone_item_ids.is_empty() {
             self.gateway.event_deleter().delete_events(user_id, selector).await
         } else {

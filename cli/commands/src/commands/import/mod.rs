@@ -93,7 +93,7 @@ pub struct ImportArgs {
     /// Read the whole source and show how it would be imported, but send nothing
     #[arg(long, global = true)]
     dry_run: bool,
-    /// Remove the file's events from the cluster, even those that arrived another way; use the same flags as for the
+    /// Remove the file's events, apart from those that also arrived another way; use the same flags as for the
     /// import. For items, undo the latest import of the same files
     #[arg(long, global = true)]
     undo: bool,

@@ -9,6 +9,7 @@ use crate::handlers::monitoring::{self, NodeGauges};
 use crate::handlers::readiness::{self, ReadinessMonitor};
 use crate::handlers::shard_service::{ShardService, StalenessLimits};
 use crate::handlers::statistics::{CollectorService, StatisticsService};
+use crate::housekeeping::browser_quota::{BrowserEventTrimmer, UsersNearQuota};
 use crate::housekeeping::collection_monitor::{self, CollectionMonitor};
 use crate::housekeeping::disk_monitor;
 use crate::housekeeping::erasure_list::ErasureListTask;
@@ -88,7 +89,7 @@ use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 /// Returns the names and settings of all algorithms.
 pub fn algorithm_registry() -> AlgorithmRegistry {
@@ -105,7 +106,7 @@ fn trainable_algorithms() -> TrainableAlgorithms {
 }
 
 /// Lists what the services keep for each replica of a user shard. The active users of all replicas share `pool`.
-fn service_state_factory(pool: Arc<CachePool<ActiveUserEntry>>) -> ServiceStateFactory {
+fn service_state_factory(pool: Arc<CachePool<ActiveUserEntry>>, quota_signal: Arc<Notify>) -> ServiceStateFactory {
     Arc::new(move |slots, changes| {
         ServiceStates::default()
             .with(ActiveUsers::new(&pool, slots, changes.clone()))
@@ -113,6 +114,7 @@ fn service_state_factory(pool: Arc<CachePool<ActiveUserEntry>>) -> ServiceStateF
             .with(ExperimentCountCache::default())
             .with(LiveResults::default())
             .with(ReplicaSnapshots::default())
+            .with(UsersNearQuota::new(quota_signal.clone()))
     })
 }
 
@@ -204,6 +206,8 @@ struct SharedComponents {
     training_items: Arc<TrainingItemCache>,
     item_records: Arc<CachePool<Option<Arc<ItemState>>>>,
     active_users: Arc<CachePool<ActiveUserEntry>>,
+    /// Tells that a user of any replica approaches the quota for browsers.
+    quota_signal: Arc<Notify>,
 }
 
 /// Starts the tasks that each collection has for itself, so that a slow one holds up no other.
@@ -505,6 +509,7 @@ impl NodeDependencies {
             training_items: Arc::new(TrainingItemCache::new(self.memory_limits.training_items)),
             item_records: CachePool::new(self.memory_limits.item_records),
             active_users: CachePool::new(self.memory_limits.users),
+            quota_signal: Arc::default(),
         };
         let multi_raft = self.build_multi_raft(&storage)?;
         multi_raft.set_disk_reserve(storage.reserve.clone());
@@ -763,7 +768,7 @@ impl NodeDependencies {
             threads: self.platform.threads,
             clock: self.platform.clock.clone(),
             collections: shared.collections.clone(),
-            new_service_states: service_state_factory(shared.active_users.clone()),
+            new_service_states: service_state_factory(shared.active_users.clone(), shared.quota_signal.clone()),
             item_records: shared.item_records.clone(),
             preferred_leaders: Arc::default(),
             deleted_replicas: deleted_sender,
@@ -1001,6 +1006,14 @@ impl NodeDependencies {
             threads: self.platform.threads,
         };
         supervisor.spawn_cancellable("event expiry", OnExit::Fatal, event_expiry.run());
+
+        let trimmer = BrowserEventTrimmer {
+            signal: shared.quota_signal.clone(),
+            replicas: shared.replicas.clone(),
+            collections: shared.collections.clone(),
+            threads: self.platform.threads,
+        };
+        supervisor.spawn_cancellable("browser quota", OnExit::Fatal, trimmer.run());
 
         let vector_cleanup = UserVectorCleanup {
             replicas: shared.replicas.clone(),

@@ -217,3 +217,30 @@ fn a_seen_item_counts_once_through_retries_a_merge_and_a_deletion() {
     must(shop.admin.delete("/v1/users/bob"));
     assert_eq!(report(&shop.admin, "bob", &["desk"]), "erased");
 }
+
+#[test]
+fn a_click_still_counts_after_it_has_made_room_in_its_visitors_quota() {
+    let shop = BrowserTestCluster::start();
+    let page = shop.browser(&shop.create_key(&["--publishable"]));
+    let request = json!({ "list": "popular", "user_id": "loyal" });
+    let response = poll_until(|| page.post("/v1/recommend", &request).unwrap().1, |list| list["items"][0].is_object());
+    let click = with(Visit { user: "loyal".to_owned(), response }.event("click"), "event_id", "first");
+    assert_eq!(send_events(&page, json!([click])).0, 200);
+    let click_count = || must(shop.admin.get("/v1/results"))["total"]["clicks"].clone();
+    poll_until(click_count, |count| *count == 1);
+
+    // Each of these takes 4,121 of the quota's 2,000,000 bytes, so they pass nine tenths of it and then all of it.
+    let context: Value = (0..16).map(|number| (format!("{number:x}"), "x".repeat(256))).collect();
+    let large = json!({ "user_id": "loyal", "item_id": "sofa", "type": "click", "context": context });
+    let send_large = |count: usize| assert_eq!(send_events(&page, json!(vec![&large; count])).0, 200);
+    [100, 100, 100, 100, 50].into_iter().for_each(send_large);
+    let stored_count = || must(shop.admin.get("/v1/users/publishable:loyal"))["events"].as_u64().unwrap();
+    poll_until(stored_count, |count| *count < 400);
+    send_large(40);
+
+    assert_eq!(shop.admin.delete("/v1/users/publishable:loyal/events/browser:first").unwrap().0, 404);
+    let counts_one = || click_count() == 1;
+    crate::support::eventually("the results have the deleted click", counts_one);
+    must(shop.admin.delete("/v1/users/publishable:loyal"));
+    crate::support::eventually("the results outlive the visitor", counts_one);
+}

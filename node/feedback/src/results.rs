@@ -20,8 +20,9 @@ use docent_shard::layout::key::{self, RecordKind};
 use docent_shard::layout::record::{EventRecord, EventSequence, check_stored_id, decode, decode_event_id};
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
-use docent_types::command::UserCommand;
+use docent_types::command::{EventSelector, UserCommand};
 use docent_types::currency::CurrencyCode;
+use docent_types::packed_impressions::packed_record_id;
 use docent_types::results::{OriginId, REVENUE_SCALE, ResultCounts, ResultKey, UserContribution, day_of};
 use docent_types::schema::Schema;
 use docent_types::{EventId, ItemId, Result, Slot, SlotRange, UserId};
@@ -160,8 +161,9 @@ impl ResultCounter<'_> {
         Ok(())
     }
 
-    /// Returns a command with the same effect that leaves the results unchanged, if `command` is an erasure or an
-    /// expiry. Other deletions correct mistakes, so their events stop counting.
+    /// Returns a command with the same effect that leaves the results unchanged, if `command` is an erasure, an
+    /// expiry or a deletion without a reason, which makes room in a browser's quota. Other deletions correct
+    /// mistakes, so their events stop counting.
     pub fn keep_results(&self, view: &dyn StateView, slots: SlotRange, command: UserCommand) -> Result<UserCommand> {
         let mut contributions: Vec<UserContribution> = Vec::new();
         match command.innermost() {
@@ -175,6 +177,12 @@ impl ResultCounter<'_> {
                     let expired: BTreeSet<&str> = event_ids.iter().map(EventId::as_str).collect();
                     contributions.extend(self.contribution_to_keep(view, user_id, &|id| expired.contains(id))?);
                 }
+            }
+            UserCommand::DeleteEvents { user_id, events: EventSelector::Ids(event_ids), reason: None } => {
+                let event_ids = event_ids.iter().map(EventId::as_str);
+                let record_ids: BTreeSet<&str> = event_ids.map(|id| packed_record_id(id).unwrap_or(id)).collect();
+                contributions.extend(self.contribution_to_keep(view, user_id, &|id| record_ids.contains(id))?);
+                limit_counts(&mut contributions, MAX_KEPT_COUNTS);
             }
             _ => {}
         }

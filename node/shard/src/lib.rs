@@ -48,6 +48,8 @@ pub struct ApplyEffects {
     pub has_only_added_events: bool,
     /// The exceptions to that: users who have also lost events to their quota. An entry is shared by many users.
     pub users_with_evictions: Vec<UserId>,
+    /// Users whose events from browsers have come closer to their quota, so that the leader should trim them.
+    pub users_near_quota: Vec<UserId>,
     /// The encoded [records](layout::record::EventRecord) that an append has added, sorted by user. Users who were
     /// unknown in the committed state are left out, and so are corrections of stored events. A packed record has only
     /// its new items here.

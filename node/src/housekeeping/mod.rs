@@ -8,6 +8,7 @@
 //! | `erasure_list_refresh` | writes an erasure list soon after it has changed |
 //! | `recommendation_expiry` | removes expired stored recommendations |
 //! | `event_expiry` | deletes events at the end of their retention period |
+//! | `browser_quota` | deletes a page's oldest events before they exceed their user's quota |
 //! | `user_vector_cleanup` | removes the users' vectors that no version can use |
 //! | `merge_recovery` | finishes interrupted merges and erasures |
 //! | `scheduled_backup` | takes the backups that the coordinators assign to this node |
@@ -16,6 +17,7 @@
 //! | `split` | splits the shards that this node leads |
 //! | `data_dir_search` | searches all files of a stopped member for a text |
 
+pub(crate) mod browser_quota;
 pub(crate) mod collection_monitor;
 pub mod data_dir_search;
 pub mod disk_forecast;

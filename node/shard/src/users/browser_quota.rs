@@ -4,20 +4,28 @@
 //! reported neither count nor are evicted. Replicas must agree on the limits, so changing one needs a new format.
 
 use crate::layout::key::RecordKind;
-use crate::layout::record::{BrowserUsage, EventRecord, EventSequence, decode, encode};
+use crate::layout::record::{
+    BrowserUsage, EventRecord, EventSequence, check_stored_id, decode, decode_event_id, encode,
+};
 use crate::state::view::{StateView, Transaction};
 use crate::users::impressions::EventLocation;
 use crate::users::purge;
 use crate::users::state_machine::UserShard;
 use docent_types::command::UserOutcome;
-use docent_types::{Result, UserId};
+use docent_types::{EventId, Result, UserId};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{AddAssign, ControlFlow};
 
 const MAX_USAGE: BrowserUsage = BrowserUsage { event_count: 10_000, text_bytes: 2_000_000 };
 /// An eviction reads all of the user's events, so it makes room for many new ones.
 const MAX_USAGE_AFTER_EVICTION: BrowserUsage = BrowserUsage { event_count: 8_000, text_bytes: 1_600_000 };
+/// The leader [trims](UserShard::browser_events_to_trim) a user's events to this amount. Deletions do not lower the
+/// counted usage, so it leaves room for the events that arrive until the next eviction counts them anew.
+const MAX_USAGE_AFTER_TRIMMING: BrowserUsage = BrowserUsage { event_count: 7_000, text_bytes: 1_400_000 };
+/// The quota is divided into this many steps. From [`FIRST_REPORTED_STEP`] on, each one reports the user to the leader.
+const QUOTA_STEPS: u64 = 40;
+const FIRST_REPORTED_STEP: u64 = 36;
 /// The dislikes that arrived first are never evicted, up to this amount, so no flood can bring their items back.
 const MAX_PROTECTED_USAGE: BrowserUsage = BrowserUsage { event_count: 4_000, text_bytes: 800_000 };
 
@@ -35,6 +43,17 @@ impl BrowserUsage {
 
     pub(crate) fn is_over_quota(self) -> bool {
         self.exceeds(MAX_USAGE)
+    }
+
+    /// Returns true if growing from `earlier` to this usage is a reason to trim the user's events.
+    pub(crate) fn has_approached_quota(self, earlier: BrowserUsage) -> bool {
+        self.quota_step() >= FIRST_REPORTED_STEP && self.quota_step() > earlier.quota_step()
+    }
+
+    fn quota_step(self) -> u64 {
+        let by_count = self.event_count / (MAX_USAGE.event_count / QUOTA_STEPS);
+        let by_bytes = self.text_bytes / (MAX_USAGE.text_bytes / QUOTA_STEPS);
+        by_count.max(by_bytes)
     }
 
     fn exceeds(self, limit: BrowserUsage) -> bool {
@@ -81,6 +100,34 @@ impl UserShard {
         // An evicted event never expires, so without a purge it could stay in the files beyond its retention period.
         purge::record_removal(tx, evicted_count > 0, &UserOutcome::Done)?;
         Ok(evicted_count)
+    }
+
+    /// Returns the ids of the events that an eviction would take first, so that the leader can delete them while it
+    /// keeps their results. The impressions of a list are taken together, because results are kept by record.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or a record is corrupt.
+    pub fn browser_events_to_trim(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<EventId>> {
+        let prefix = self.key(RecordKind::Event, user_id);
+        let mut running_total = BrowserUsage::default();
+        let mut record_keys = BTreeSet::new();
+        for event in events_by_priority(view, &prefix)? {
+            running_total += event.usage;
+            if running_total.exceeds(MAX_USAGE_AFTER_TRIMMING) {
+                record_keys.insert(event.location.into_key());
+            }
+        }
+
+        let mut event_ids = Vec::new();
+        for key in record_keys {
+            let Some(value) = view.get(&key)? else { continue };
+            let record: EventRecord<'_> = decode("event", &value)?;
+            record.for_each_event_by_id(decode_event_id(&key[prefix.len()..])?, |event_id, _| {
+                event_ids.push(check_stored_id(EventId::new(event_id))?);
+                Ok(())
+            })?;
+        }
+        Ok(event_ids)
     }
 }
 
@@ -137,10 +184,10 @@ mod tests {
     use crate::layout::key;
     use crate::state::view::InMemoryView;
     use docent_placement::SlotHasher;
+    use docent_types::ItemId;
     use docent_types::command::UserCommand;
     use docent_types::event::Event;
     use docent_types::event_source::BrowserMark;
-    use docent_types::{EventId, ItemId};
 
     fn event(timestamp_ms: i64, event_type: &str, is_sent_by_browser: bool) -> Event {
         let mut event = Event {
@@ -176,6 +223,28 @@ mod tests {
         for (event_id, is_kept) in [("0", true), ("3999", true), ("4000", false), ("10000", true)] {
             assert_eq!(tx.contains(&key::event_from_text(&prefix, event_id)).unwrap(), is_kept, "{event_id}");
         }
+    }
+
+    #[test]
+    fn steady_events_never_reach_an_eviction_if_the_leader_trims_when_it_is_told() {
+        let shard = UserShard::new(SlotHasher::new(&[1; 16]));
+        let view = InMemoryView::default();
+        let mut tx = Transaction::new(&view);
+        let mut trimmed_count = 0;
+        for batch in 0..60 {
+            let events = (0..250).map(|offset| event(batch * 250 + offset, "view", true)).collect();
+            let log_index = 2 * batch as u64 + 1;
+            let (_, effects) = shard.apply(&mut tx, log_index, UserCommand::Append { events, received_ms: 0 }).unwrap();
+            assert_eq!(effects.evicted_event_count, 0, "batch {batch}");
+            for user_id in effects.users_near_quota {
+                let event_ids = shard.browser_events_to_trim(&tx, &user_id).unwrap();
+                trimmed_count += event_ids.len();
+                let events = docent_types::command::EventSelector::Ids(event_ids);
+                let deletion = UserCommand::DeleteEvents { user_id, events, reason: None };
+                shard.apply(&mut tx, log_index + 1, deletion).unwrap();
+            }
+        }
+        assert!((6_000..=8_000).contains(&trimmed_count), "{trimmed_count} of 15,000 events were trimmed");
     }
 
     #[test]

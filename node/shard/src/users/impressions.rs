@@ -90,6 +90,11 @@ impl EventLocation {
         EventLocation { key: key.to_vec(), packed_item_id: record.is_packed().then(|| event.item_id.to_owned()) }
     }
 
+    /// Returns the key of the event's record.
+    pub(crate) fn into_key(self) -> Vec<u8> {
+        self.key
+    }
+
     /// Deletes the event, and keeps the others of its record.
     pub(crate) fn delete(self, tx: &mut Transaction<'_>) -> Result<()> {
         let Some(item_id) = self.packed_item_id else {

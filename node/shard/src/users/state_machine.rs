@@ -41,6 +41,8 @@ struct UserAppendState {
     /// The prefix of the user's events.
     event_prefix: Vec<u8>,
     user: UserRecord,
+    /// What the user had taken of their quota before this append.
+    earlier_browser_usage: BrowserUsage,
     erasures: UserErasures,
     /// The key of the user's record if that record has yet to be created.
     missing_record_key: Option<Vec<u8>>,
@@ -408,11 +410,14 @@ impl UserShard {
 
         let mut evicted_event_count = 0;
         let mut users_with_evictions = Vec::new();
+        let mut users_near_quota = Vec::new();
         for state in user_states.values().filter(|state| state.is_record_changed) {
             tx.put(self.key(RecordKind::User, &state.user_id), encode(&state.user));
             if state.user.browser_usage.is_over_quota() {
                 evicted_event_count += self.enforce_browser_quota(tx, &state.user_id)?;
                 users_with_evictions.push(state.user_id.clone());
+            } else if state.user.browser_usage.has_approached_quota(state.earlier_browser_usage) {
+                users_near_quota.push(state.user_id.clone());
             }
         }
         let mut users_changed = Vec::new();
@@ -428,6 +433,7 @@ impl UserShard {
             users_changed,
             has_only_added_events,
             users_with_evictions,
+            users_near_quota,
             added_events,
             evicted_event_count,
             ..ApplyEffects::default()
@@ -482,6 +488,7 @@ impl UserShard {
         Ok(UserAppendState {
             user_id,
             event_prefix,
+            earlier_browser_usage: user.browser_usage,
             user,
             erasures,
             missing_record_key,

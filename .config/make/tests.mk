@@ -1,4 +1,4 @@
-# The parts of `make test` and `make test-long`, which together run every test once (decision 0163).
+# The parts of `make test` and `make test-long`, which together run every test once.
 .PHONY: test-crates test-cluster test-processes test-simulations
 
 # For two cores. Most tests put little load on their clusters, and often wait for timers.

@@ -9,7 +9,7 @@ DATA ?=
 KEEP ?=
 # A directory with docent and docent-chaos, which `make dist` then packs instead of building them.
 BINARIES ?=
-# The architecture of `make build`, `make dist` and `make image`. On amd64, ARCH=arm64 cross-compiles (decision 0156).
+# The architecture of `make build`, `make dist` and `make image`. On amd64, ARCH=arm64 cross-compiles.
 HOST_ARCH := $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
 ARCH ?= $(HOST_ARCH)
 ARM_TARGET := aarch64-unknown-linux-gnu
@@ -22,7 +22,7 @@ PROFILE ?= dev
 PROFILE_DIR := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 
 # An incremental build splits each crate into 256 units, between which small functions stay calls. Building crates as
-# a whole gives faster tests (decision 0053), but slow rebuilds. So `make test-unit` and `make check` are incremental,
+# a whole gives faster tests, but slow rebuilds. So `make test-unit` and `make check` are incremental,
 # and other targets only with INCREMENTAL=1.
 export INCREMENTAL ?= $(if $(filter test-unit check,$(MAKECMDGOALS)),1,0)
 ifeq ($(INCREMENTAL),0)
@@ -30,7 +30,7 @@ export CARGO_PROFILE_DEV_INCREMENTAL := false
 export CARGO_PROFILE_DEV_CODEGEN_UNITS := 1
 endif
 
-# Lets rustc's allocator use huge pages and keep freed memory, which spares it most page faults (decision 0099).
+# Lets rustc's allocator use huge pages and keep freed memory, which spares it most page faults.
 export MALLOC_CONF ?= thp:always,metadata_thp:always,dirty_decay_ms:-1,narenas:1
 
 # Returns the entries of the section $(1) in the list of long tests.

@@ -1,9 +1,10 @@
 //! Tuned model settings for gowalla.
 //!
 //! They were chosen on a random 10 % holdout of the *training* pairs, without using the test set. The popularity
-//! exponent is the exception: decision 0017 explains how it was chosen and which results were known at the time.
+//! exponent is the exception: the test split had been seen before it was set to 0.
+//! See `bench/METHODS.md#questions-and-commands`.
 
-/// Settings for Docent's iALS. Decision 0017 describes the search that found them.
+/// Settings for Docent's iALS.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct TunedIals {
     /// The number of epochs. Each one updates both the user and the item factors.
@@ -44,8 +45,7 @@ impl TunedIals {
             ("--regularization", self.regularization.to_string()),
             ("--unobserved-weight", self.unobserved_weight.to_string()),
             ("--frequency-scaling", "1".to_owned()),
-            // Weighting all pairs equally is best at predicting later check-ins (decision 0017), and matches the
-            // baseline models.
+            // Weighting all pairs equally is best at predicting later check-ins, and matches the baseline models.
             ("--popularity-exponent", "0".to_owned()),
             ("--seed", seed.to_string()),
         ];

@@ -1,4 +1,4 @@
-//! Derives the cluster's time from this coordinator's clock and those in heartbeats (decision 0172).
+//! Derives the cluster's time from this coordinator's clock and those in heartbeats.
 //!
 //! The *accepted* time runs with the monotonic clock. It jumps when a majority of the nodes does or, where there is
 //! only one node, once a jump of this coordinator's clock has lasted. Coordinators have no vote, because they may share

@@ -1,7 +1,7 @@
 //! A coordinator's counters at startup, its disk gauges, and the gauges that it computes for each scrape.
 //!
 //! Only a leader that a majority follows describes the cluster. Its series disappear as soon as that ends, so a former
-//! or isolated leader never reports an outdated state (decision 0092).
+//! or isolated leader never reports an outdated state.
 
 use crate::cluster_gauges;
 use crate::handler::{CoordinatorHandler, REQUEST_NAMES};

@@ -1,4 +1,4 @@
-//! Collects the nodes' copies of the cluster metadata for `docent recover --coordinator` (decision 0109).
+//! Collects the nodes' copies of the cluster metadata for `docent recover --coordinator`.
 //!
 //! The command may know no node's address, so it listens on the coordinator's port, which the nodes keep calling,
 //! and responds to their heartbeats with a request for their metadata.

@@ -1,4 +1,4 @@
-//! Decides whether a node with an empty data directory may replace the member that has its name (decision 0090).
+//! Decides whether a node with an empty data directory may replace the member that has its name.
 //!
 //! The predecessor is removed for good, so it must be down, and each of its shards must have a working majority without
 //! it. Otherwise the new node waits: the directory may be empty only because the wrong volume was mounted, and the

@@ -1,4 +1,4 @@
-//! Decides which collections get serving groups, and how much memory each node has for them (decision 0142). Like
+//! Decides which collections get serving groups, and how much memory each node has for them. Like
 //! [`crate::planner`], it is pure. `docent_placement::serving_groups` forms the groups.
 
 use crate::liveness::LivenessTracker;

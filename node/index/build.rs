@@ -1,5 +1,5 @@
 //! Compiles faiss's HNSW index and its 4-bit fast scan, and no other part of faiss, from the sources that the
-//! `faiss-sys` package ships (decision 0046).
+//! `faiss-sys` package ships.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=build.rs");

@@ -1,4 +1,4 @@
-//! Divides a node's memory budget among its caches and buffers (decision 0168).
+//! Divides a node's memory budget among its caches and buffers.
 //!
 //! Each part gets a fixed share of the budget, up to a ceiling. The shares add up to less than half. The rest is for the
 //! process itself, the items and models, and a training job.

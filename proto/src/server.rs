@@ -1,7 +1,7 @@
 //! The server side of `docent.v1`: the trait that a node implements, and one dispatcher for all of its methods.
 //!
 //! Tonic frames the messages and enforces their sizes, but sees only bytes. Its generated server would compile that
-//! code once for each of a hundred methods (decision 0097).
+//! code once for each of a hundred methods.
 
 use crate::codec::{BytesCodec, check_field_count, nested_list_path};
 use bytes::Bytes;

@@ -30,8 +30,7 @@ impl ModelSpec {
         let TunedIals { epochs, regularization, unobserved_weight } = TunedIals::for_dim(dim);
         ModelSpec {
             name: format!("iALS d={dim}"),
-            // Weighting all pairs equally matches the published results and is best at predicting later check-ins
-            // (decision 0017).
+            // Weighting all pairs equally matches the published results and is best at predicting later check-ins.
             flags: format!("--algorithm ials --popularity-exponent 0 --dim {dim}"),
             gowalla_flags: format!(
                 "--regularization {regularization} --unobserved-weight {unobserved_weight} --epochs {epochs}"

@@ -6,8 +6,7 @@
 //! or if an acknowledged event is lost.
 //!
 //! The load adds data throughout, so each job needs more memory than the last. Growth is therefore judged between
-//! jobs, and without the caches and buffers, which may still be filling. The budget applies to all memory at all times
-//! (decisions 0159 and 0168).
+//! jobs, and without the caches and buffers, which may still be filling. The budget applies to all memory at all times.
 
 mod page_views;
 pub(crate) mod resource_usage;

@@ -1,4 +1,4 @@
-//! Tests on a cluster that content finds items without events, whatever the form of their words (decision 0103).
+//! Tests on a cluster that content finds items without events, whatever the form of their words.
 
 use crate::browsers::now_ms;
 use crate::experiments::poll_until;

@@ -1,4 +1,4 @@
-//! Tests on a cluster that lists learn from what was shown: click rates, ignored items and trials (decision 0100).
+//! Tests on a cluster that lists learn from what was shown: click rates, ignored items and trials.
 //!
 //! Every test uses the same site. Each user was shown each ordinary item once, and has read a third of those in their
 //! own category, one a day. So all users are established, and all ordinary items have a click rate of 1 in 12.

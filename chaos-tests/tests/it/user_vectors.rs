@@ -1,4 +1,4 @@
-//! Tests users' vectors as personal data, vectors in requests, and imported vectors as a channel (decision 0131).
+//! Tests users' vectors as personal data, vectors in requests, and imported vectors as a channel.
 
 use crate::browsers::now_ms;
 use crate::support::{eventually, must};

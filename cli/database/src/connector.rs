@@ -2,7 +2,7 @@
 //!
 //! The position is the time up to which the source had every commit when a poll began. It is recorded only after the
 //! cluster has acknowledged that poll's users and events, so the process can be stopped at any moment. Now and then a
-//! poll reconciles: it sends all rows again, and removes the lines of deleted ones (decision 0177).
+//! poll reconciles: it sends all rows again, and removes the lines of deleted ones.
 
 use crate::position::{ReplicationState, SourcePosition};
 use crate::reader::{DatabaseReader, QueryKind};

@@ -1,7 +1,7 @@
 //! Reads PostgreSQL and MySQL: once for `docent import database`, and again and again for `docent connect database`.
 //!
 //! A query's whole result goes into a temporary CSV file, which is then imported like any other. So nothing is stored
-//! from a query that fails halfway, and no transaction stays open while the cluster is slow (decision 0152).
+//! from a query that fails halfway, and no transaction stays open while the cluster is slow.
 //!
 //! | module | responsibility |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! Checks that the released layouts of stored records and internal messages only grow (decisions 0088 and 0096).
+//! Checks that the released layouts of stored records and internal messages only grow.
+//! See `docs/design/formats-and-upgrades.md#what-the-tests-can-see`.
 //!
 //! `released_layouts.txt` describes the last release, with one line for each struct, each variant of an enum and each
 //! added field. All of its lines must still hold, which also fixes every field's number. Names are not encoded, so
@@ -308,7 +309,7 @@ fn released_layouts_are_unchanged_and_additions_have_a_new_format() {
     assert!(
         changed.is_empty(),
         "the last release could not read these layouts any more: {changed:#?}\nThe new ones are {added:#?}\n\
-         See docs/decisions/0088-rolling-upgrades.md for the ways to add to a layout."
+         See docs/design/formats-and-upgrades.md#layouts-only-grow for the ways to add to a layout."
     );
     assert!(
         added.is_empty() || FORMAT_VERSION > released_format,

@@ -18,7 +18,7 @@
 //!
 //! Each file holds the exact state of a shard at one index of its log. User shards are read from one snapshot, and item
 //! shards afterwards, so that the backup has every item that its events refer to. The nodes encrypt and decrypt, so the
-//! CLI needs the data key only to read the placement key for a new cluster (decision 0068).
+//! CLI needs the data key only to read the placement key for a new cluster.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! The folder of a backup that is still being written, the one step that turns it into a backup, and finding the
-//! folders for which that step never came (decision 0085).
+//! folders for which that step never came.
 //!
 //! | | the files are written to | the backup appears when |
 //! |---|---|---|

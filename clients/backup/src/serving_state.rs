@@ -1,5 +1,5 @@
 //! Downloads and restores the *serving state*: the live model, the experiments with the versions of their arms, and the
-//! API keys (decision 0089).
+//! API keys.
 //!
 //! The nodes encrypt and decrypt all of it. A model part is streamed in pages of 1 MiB, and has a file of its own.
 

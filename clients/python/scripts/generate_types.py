@@ -40,7 +40,7 @@ SUBSCHEMA_KEYWORDS = {"items", "additionalProperties", "allOf", "anyOf", "oneOf"
 
 
 def with_exact_type(schema: dict[str, Any]) -> dict[str, Any]:
-    """Restores the enumerations and unions that the document hides from generators (decision 0157)."""
+    """Restores the enumerations and unions that the document hides from generators."""
     exact = {**schema, **schema.get("not", {}).get("not", {})}
     if "type" in schema:
         # Beside a type, this has only limits.

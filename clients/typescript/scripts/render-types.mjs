@@ -22,7 +22,7 @@ export async function renderTypes(document) {
   return HEAD_COMMENT + indentedByTwo;
 }
 
-/** Restores the enumerations, unions and closed objects that the document hides from generators (decision 0157). */
+/** Restores the enumerations, unions and closed objects that the document hides from generators. */
 function withExactTypes(document) {
   // This client keeps the name under which it has published the type.
   const text = JSON.stringify(document).replaceAll('CollectionSchema"', 'Schema"');

@@ -1,7 +1,7 @@
 //! Builds the OpenAPI document from the table of operations.
 //!
 //! utoipa derives the structure of each body from its Rust type. What the server checks after parsing is added to the
-//! resulting JSON, so that a request that matches the document is not rejected for its form (decision 0087).
+//! resulting JSON, so that a request that matches the document is not rejected for its form.
 
 use crate::collector::CollectorErrorResponse;
 use crate::errors::{self, ErrorResponse};

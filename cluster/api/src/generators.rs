@@ -1,4 +1,5 @@
-//! Rewrites the OpenAPI document so that generators of clients derive plain types from it (decision 0157).
+//! Rewrites the OpenAPI document so that generators of clients derive plain types from it.
+//! See `cluster/api/README.md#one-document-serves-generators-too`.
 //!
 //! No rewrite changes which values are valid. Each chooses, among the ways in which JSON Schema can state a rule, the
 //! one that OpenAPI Generator translates well. `make test-generated-clients` checks the result.

@@ -1,4 +1,4 @@
-//! Takes the row out of a database's change record, as Debezium writes it (decision 0124).
+//! Takes the row out of a database's change record, as Debezium writes it.
 //!
 //! Each record is recognized by itself, so files, uploads and streams need neither a setting nor any state. See
 //! <https://debezium.io/documentation/reference/stable/connectors/postgresql.html#postgresql-events>.

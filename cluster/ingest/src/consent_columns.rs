@@ -1,5 +1,5 @@
 //! Reads a person's choices from the columns `consent`, `consent.collect`, `consent.recommend`, `consent.train` and
-//! `blocks` (decision 0181). The case and the punctuation of these names do not matter.
+//! `blocks`. The case and the punctuation of these names do not matter.
 
 use crate::cells::parse_flag;
 use crate::columns::ColumnMapping;

@@ -1,4 +1,4 @@
-//! Escapes text that strangers may have chosen, for terminals and for exported files (decision 0114).
+//! Escapes text that strangers may have chosen, for terminals and for exported files.
 //!
 //! An id that a file cannot hold as it is becomes `escaped:` and its percent-encoding. Other ids stay unchanged.
 

@@ -1,7 +1,7 @@
 //! Reads the product exports of shop systems, the feeds of Google Merchant Center, and stock files.
 //!
 //! A [`FeedFormat`] describes which columns a shop system writes and how it arranges variants. Everything else is
-//! shared, so all formats yield the same attributes: `price`, `in_stock`, `image`, `product` and so on (decision 0086).
+//! shared, so all formats yield the same attributes: `price`, `in_stock`, `image`, `product` and so on.
 //!
 //! | module | responsibility |
 //! |---|---|

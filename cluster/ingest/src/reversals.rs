@@ -1,4 +1,4 @@
-//! Doubts a log in which one type takes back nearly every like, as a library's returns do (decision 0180).
+//! Doubts a log in which one type takes back nearly every like, as a library's returns do.
 
 use crate::detection::ReadingPlan;
 use crate::messages::{format_count, pluralize};

@@ -1,4 +1,4 @@
-//! Files that lie in a local directory or in an S3 bucket, behind one interface (decision 0085).
+//! Files that lie in a local directory or in an S3 bucket, behind one interface.
 //!
 //! A [`Location`] names a file or a folder. Its methods block and return [`std::io::Result`], like those of `std::fs`.
 //! They may be called from any thread, except one that runs a single-threaded Tokio runtime. The message of an error

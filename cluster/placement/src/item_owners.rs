@@ -1,4 +1,4 @@
-//! Spreads the item virtual workers of a training job over the nodes, whichever shards those have (decision 0143).
+//! Spreads the item virtual workers of a training job over the nodes, whichever shards those have.
 //!
 //! Work is measured in the stored bytes of the collection, which are known before a job has read anything. The costs
 //! are rough estimates. They affect how long a job takes, but never its model.

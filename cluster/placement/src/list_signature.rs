@@ -1,11 +1,11 @@
-//! Signs recommendation ids, so that any node can check which items a list had for whom (decision 0138).
+//! Signs recommendation ids, so that any node can check which items a list had for whom.
 //!
 //! A signed id keeps the first 24 of a new id's 32 hexadecimal digits. Then come 8 digits of a message authentication
 //! code, and a tag of two letters or digits for each item. Both are SipHash-2-4 under the cluster's placement key. The
 //! code covers the collection, the user and all tags. It leaves out the first 8 digits and anything from a hyphen on,
 //! which an experiment uses for its mark, and the [tag of the list's origin](crate::OriginTag).
 //!
-//! The id of a list that waits in a node's memory also names that node, its holder (decision 0144).
+//! The id of a list that waits in a node's memory also names that node, its holder.
 
 use crate::SlotHasher;
 use docent_types::limits::MAX_STORED_ITEMS;

@@ -1,5 +1,5 @@
 //! Writes a list's scenario and kind into its recommendation id, so that events name them although the list is stored
-//! nowhere (decision 0149).
+//! nowhere.
 //!
 //! The tag follows the [signature](crate::ListSigner): an underscore, 8 hexadecimal digits of the origin, and 4 of a
 //! keyed checksum. A longer one would not fit into the longest id. It does not depend on the user or the collection,

@@ -1,4 +1,5 @@
-//! Divides the nodes into *serving groups*, each of which holds a collection's whole catalog (decision 0142).
+//! Divides the nodes into *serving groups*, each of which holds a collection's whole catalog.
+//! See `docs/design/serving.md#serving-groups`.
 //!
 //! The data sets the size of a group and the nodes set their number, as in Vespa's grouped distribution. A plan keeps
 //! the groups and replicas that exist wherever they still fit, because each new replica is a copy of a whole shard.

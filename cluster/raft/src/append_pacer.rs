@@ -1,4 +1,4 @@
-//! Delays and merges the replication messages of a busy group that no proposal is waiting for (decision 0117).
+//! Delays and merges the replication messages of a busy group that no proposal is waiting for.
 //!
 //! For each entry, openraft sends every follower the entry and then the new commit index. A proposal waits only for a
 //! majority to get the entry. The commit indexes, and the entries for [standbys](crate::standby), are *flushed* once in

@@ -1,4 +1,4 @@
-//! Proves how up to date each replica is, by asking its leader (decision 0140).
+//! Proves how up to date each replica is, by asking its leader.
 //!
 //! A message from the leader proves nothing about the present, because it may have waited in a socket. So in each
 //! heartbeat interval, a node sends one request to each node that leads some of its groups, and dates the responses

@@ -2,9 +2,8 @@
 //! leader.
 //!
 //! By acknowledging a leader, a replica allows it to serve reads locally for `read_lease_ms`. Fast failover can elect a
-//! new leader before that time is up ([decision 0035](../../../docs/decisions/0035-fast-failover.md)). Each voter
-//! therefore reports the time left on its leases, and the new leader responds to no client until all of them have
-//! expired.
+//! new leader before that time is up. Each voter therefore reports the time left on its leases, and the new leader
+//! responds to no client until all of them have expired. See `docs/design/replication.md#failover-and-read-leases`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

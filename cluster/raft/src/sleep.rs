@@ -1,4 +1,5 @@
-//! Decides when the replica of an idle group sleeps, which means that openraft's timer is off (decision 0128).
+//! Decides when the replica of an idle group sleeps, which means that openraft's timer is off.
+//! See `docs/design/replication.md#sleeping-groups`.
 //!
 //! A sleeping replica still handles every message and call. It only sends no heartbeats and starts no elections, and
 //! [node heartbeats](crate::node_heartbeats) stand in for both. openraft never sees those, so they commit nothing and

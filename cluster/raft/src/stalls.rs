@@ -1,4 +1,4 @@
-//! Detects replicas whose log is not synced or not applied, and chooses who replaces such a leader (decision 0140).
+//! Detects replicas whose log is not synced or not applied, and chooses who replaces such a leader.
 //!
 //! Leases need no disk, so nothing else would depose a leader whose disk has stalled. It yields only to a majority
 //! with fast disks, because an election never ends while syncing a vote takes longer than its timeout.

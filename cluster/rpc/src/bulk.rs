@@ -2,7 +2,7 @@
 //! here.
 //!
 //! A bulk read uses TLS without HTTP/2, because that framing costs as much processor time as the kernel spends on
-//! the bytes (decision 0028). A connection carries one read at a time and is then reused. Cancelling a read closes it.
+//! the bytes. A connection carries one read at a time and is then reused. Cancelling a read closes it.
 //!
 //! Everything after the handshake, which admits only members, is frames, each a little-endian
 //! `u32` length followed by that many bytes. A request is one frame with an [`Envelope`]. A response is one frame with

@@ -14,7 +14,7 @@ use crate::identity::{FORMAT_VERSION, ProcessIdentity};
 /// The maximum HTTP/2 frame size. A 1 MiB chunk then takes two frames, instead of 64 at the default of 16 KiB.
 pub(crate) const MAX_FRAME_BYTES: u32 = 512 << 10;
 /// The HTTP/2 flow-control window for bulk streams and training. It is small, because queries queue behind data in
-/// flight (decision 0028), but it still allows 2 Gbit/s per stream at a round trip of 1 ms.
+/// flight, but it still allows 2 Gbit/s per stream at a round trip of 1 ms.
 pub(crate) const BULK_WINDOW_BYTES: u32 = 256 << 10;
 /// The flow-control window for all other traffic.
 pub(crate) const DEFAULT_WINDOW_BYTES: u32 = 4 << 20;

@@ -1,4 +1,4 @@
-//! The file of an erasure list, which both nodes and the CLI write to the backup location (decision 0068).
+//! The file of an erasure list, which both nodes and the CLI write to the backup location.
 //!
 //! ```text
 //! header   4,096 bytes: the summary and its authentication tag as JSON, padded with spaces

@@ -1,4 +1,4 @@
-//! TLS 1.3 between members, with certificates on both sides (decision 0063).
+//! TLS 1.3 between members, with certificates on both sides.
 //!
 //! [`MemberTls`] holds a member's certificates and decides which peers it accepts: those with a member certificate from
 //! a trusted authority, unless the cluster metadata lists them as removed. A node that the metadata does not know yet

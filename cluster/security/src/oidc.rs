@@ -1,4 +1,4 @@
-//! Verifies the tokens of an OpenID Connect provider against its published keys (decision 0158).
+//! Verifies the tokens of an OpenID Connect provider against its published keys.
 //!
 //! Nothing here uses the network or a clock. Only asymmetric signatures are accepted, and a token's header never
 //! supplies a key or the address of one.

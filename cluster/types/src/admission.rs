@@ -1,5 +1,5 @@
 //! The data that decides who is a member of the cluster: join tokens, certificates and their authorities, and removed
-//! nodes. `docent-security` has the cryptography (decision 0063).
+//! nodes. `docent-security` has the cryptography. See `docs/design/security.md#one-secret-for-the-members`.
 
 use crate::error::{Error, Result};
 use crate::health::{HealthProblem, HealthProblemKind};

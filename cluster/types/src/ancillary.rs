@@ -1,5 +1,5 @@
 //! Ancillary items, such as postage, bags and fees, accompany orders regardless of their contents. They are neither
-//! recommended nor given as reasons (decision 0107).
+//! recommended nor given as reasons.
 //!
 //! A training job reports those that it finds among its version's metrics, so they are activated, rolled back and
 //! restored with that version. The schema's `ancillary_items` overrides the job in either direction.

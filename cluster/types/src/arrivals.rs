@@ -1,5 +1,4 @@
-//! When a collection's data has arrived, from which the coordinators tell that events or a connector have stopped
-//! (decision 0174).
+//! When a collection's data has arrived, from which the coordinators tell that events or a connector have stopped.
 
 use crate::error::{Error, Result};
 use crate::import::MAX_SOURCE_BYTES;

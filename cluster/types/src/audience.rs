@@ -1,4 +1,4 @@
-//! The limits of an item's audience: the users who should hear of the item, best first (decision 0074).
+//! The limits of an item's audience: the users who should hear of the item, best first.
 
 /// The size of an audience if the request gives no `n`.
 pub const DEFAULT_AUDIENCE_SIZE: u32 = 100;

@@ -1,5 +1,5 @@
 //! The contents of backups, and the *erasure list*, which has all erasures, opt-outs, blocks and take-downs, so that a
-//! restore does not undo them (decision 0068).
+//! restore does not undo them. See `docs/design/security.md#backups-and-the-erasure-list`.
 //!
 //! [`serving`] has the models and experiments of a backup, and [`schedule`] the backups that a cluster takes by itself.
 

@@ -1,5 +1,5 @@
 //! Recognizes *bursts*: feedback on an item from far more ids without a history than is usual for the site. Fake
-//! accounts and crawlers without cookies cause them (decision 0101).
+//! accounts and crawlers without cookies cause them. See `docs/design/feedback-and-orders.md#strangers`.
 //!
 //! All arithmetic is on integers, so that every node reaches the same result from the same counts.
 

@@ -1,5 +1,5 @@
 //! The inputs and weights of the click model, which corrects a ranking by what users did with the items that they were
-//! shown (decision 0100).
+//! shown.
 //!
 //! The logarithm of an item's click rate is a weighted sum of its [`ClickFeature`]s. Item shards compute that sum, stored
 //! recommendations keep its terms, and the clicks on them fit the next weights.

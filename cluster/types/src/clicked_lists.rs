@@ -1,4 +1,4 @@
-//! What training knows about the lists from which a user chose their likes (decision 0102). None of it is stored.
+//! What training knows about the lists from which a user chose their likes. None of it is stored.
 
 use crate::context::EncodedContext;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The time by which a cluster deletes, which no single clock decides (decision 0172).
+//! The time by which a cluster deletes, which no single clock decides. See `docs/design/storage.md#wrong-clocks`.
 
 use std::pin::Pin;
 

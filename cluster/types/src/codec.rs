@@ -7,7 +7,8 @@
 //!
 //! A released type grows only by such fields and by variants at the end of an enum, and neither is used until the
 //! cluster has been [finalized](crate::upgrade) at their format. Decoding rejects unknown formats, fields and variants,
-//! does work bounded by the input's length, and never panics. See `docs/decisions/0096-field-numbers.md`.
+//! does work bounded by the input's length, and never panics.
+//! See `docs/design/formats-and-upgrades.md#numbered-fields`.
 
 mod added_field;
 mod decoder;
@@ -30,7 +31,7 @@ use serde::{Deserialize, Serialize};
 /// The newest format that this binary reads and writes.
 pub const FORMAT_VERSION: u8 = 36;
 
-/// The oldest format of a cluster, of its members and of a backup. Older ones are refused (decision 0161).
+/// The oldest format of a cluster, of its members and of a backup. Older ones are refused.
 pub const MIN_CLUSTER_FORMAT: u8 = 34;
 
 /// The first format with field numbers.

@@ -1,4 +1,5 @@
-//! Collections: independent catalogs in one cluster, each with its own shards, models and rules (decision 0127).
+//! Collections: independent catalogs in one cluster, each with its own shards, models and rules.
+//! See `docs/design/storage.md#collections`.
 
 use crate::NodeId;
 use crate::api_key::MAX_RATE_LIMIT;
@@ -190,7 +191,7 @@ impl CollectionState {
     }
 }
 
-/// The phase of a collection's life (decision 0141).
+/// The phase of a collection's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CollectionPhase {
     /// A restore has begun and has not finished. Each shard serves once it has all its records.

@@ -25,7 +25,7 @@ use crate::write_timing::WriteTiming;
 use serde::{Deserialize, Serialize};
 
 /// The `received_ms` of a [`UserCommand::Append`] whose events are the rows of a file or a table, which may have been
-/// read before (decision 0181). None of them has got its timestamp from the gateway.
+/// read before. None of them has got its timestamp from the gateway.
 pub const SOURCE_APPEND_RECEIVED_MS: i64 = i64::MIN + 1;
 /// The first format whose replicas know [`SOURCE_APPEND_RECEIVED_MS`], and mark the rows of deleted events.
 pub const SOURCE_APPEND_FORMAT: u8 = 35;

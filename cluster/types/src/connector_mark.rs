@@ -1,4 +1,4 @@
-//! The mark by which a database connector finds the lines that it has stored (decision 0177).
+//! The mark by which a database connector finds the lines that it has stored.
 //!
 //! A query sees the present, so its lines need no revision. The mark takes that place in their context. Every release
 //! reads it as an unknown revision, and another writer's state of the line replaces it.

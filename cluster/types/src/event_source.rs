@@ -1,4 +1,4 @@
-//! The mark that tells a browser's claim from a backend's report (decision 0112).
+//! The mark that tells a browser's claim from a backend's report.
 //!
 //! Events are packed and cannot gain a field, so the mark is an entry of their context. Inside the cluster its key is
 //! empty. No release accepts that key from a client, so no logged event has the mark by accident. Clients see the entry
@@ -29,7 +29,7 @@ const PUBLIC_VALUE: &str = "browser";
 pub struct BrowserMark {
     /// Whether the event was a dislike. A shard cannot read the schema while it applies a command.
     pub is_dislike: bool,
-    /// Whether it had the signed id of a list that showed its item to its user (decision 0138).
+    /// Whether it had the signed id of a list that showed its item to its user.
     pub is_listed: bool,
     /// In Unix milliseconds, to within a minute.
     pub arrival_ms: i64,

@@ -1,4 +1,5 @@
-//! Experiments: their definitions, their state in the cluster metadata, and the enrollment of users (decision 0076).
+//! Experiments: their definitions, their state in the cluster metadata, and the enrollment of users.
+//! See `docs/design/feedback-and-orders.md#experiments`.
 //!
 //! [`results`] has the counts and what follows from them, and [`outliers`] limits the influence of single users.
 //! [`traffic`] estimates how long an experiment will need, and [`rollout`] checks the roll-out of an arm.
@@ -366,7 +367,7 @@ pub struct Enrollment {
     pub earlier_outcome: EarlierOutcome,
 }
 
-/// What a user did in the [`EARLIER_OUTCOME_DAYS`] before their enrollment. Comparisons adjust for it (decision 0188).
+/// What a user did in the [`EARLIER_OUTCOME_DAYS`] before their enrollment. Comparisons adjust for it.
 ///
 /// It is stored with the enrollment and never changes. An arm can make visitors log in more often, so the history that
 /// a later merge brings along would bias the adjustment.

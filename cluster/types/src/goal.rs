@@ -1,4 +1,4 @@
-//! The *goal* at which lists aim, and the event types whose likes make trends (decision 0139).
+//! The *goal* at which lists aim, and the event types whose likes make trends.
 //!
 //! Both follow from the schema and from the recent likes of each event type. A job reports those among its version's
 //! metrics, so that serving interprets events as the live version's training did.
@@ -16,7 +16,7 @@ pub const ATTRIBUTION_WINDOW_MS: i64 = 7 * 86_400_000;
 /// Followed by an event type, it names the metric with that type's number of recent likes.
 pub const RECENT_LIKES_METRIC_PREFIX: &str = "recent_likes.";
 /// The metric with the number of recent purchases that a backend has reported. A version has it only if they are enough
-/// to bound the weight of unnamed visitors (decision 0179).
+/// to bound the weight of unnamed visitors.
 pub const REPORTED_PURCHASES_METRIC: &str = "reported_purchases";
 /// The metric with the [`OutcomeLevel`] of the goal, counted from 0. A version has it only if its recent likes, which
 /// include the claims of pages, suggest another goal than those that a backend has reported.

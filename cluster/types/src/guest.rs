@@ -1,4 +1,4 @@
-//! User ids that stand for no single person (decision 0181). Treating one as a user would pool the histories of
+//! User ids that stand for no single person. Treating one as a user would pool the histories of
 //! strangers, and a merge cannot be undone.
 
 use crate::api_key::VISITOR_ID_PREFIX;

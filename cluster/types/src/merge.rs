@@ -1,7 +1,8 @@
 //! The messages of the protocol that merges a visitor into an account and erases a person under all of their ids.
 //!
-//! A visitor and an account usually live on different shards, so neither operation can be one log entry. Decision 0054
-//! describes the protocol. `docent-shard` applies the steps, and `docent-gateway` sends them in order.
+//! A visitor and an account usually live on different shards, so neither operation can be one log entry.
+//! `docs/design/feedback-and-orders.md#merges` describes the protocol. `docent-shard` applies the steps, and
+//! `docent-gateway` sends them in order.
 
 use crate::codec::FieldSince34;
 use crate::error::{Error, ErrorKind};

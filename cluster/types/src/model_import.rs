@@ -1,7 +1,7 @@
 //! Item vectors and rankers that were trained elsewhere: their uploads, and the record that jobs and versions keep.
 //!
 //! An import is a training job that reads an upload. Later jobs copy the import from any stored version that *carries*
-//! it. See `docs/decisions/0131-imported-vectors.md`.
+//! it. See `node/algorithms/README.md#why-imports-are-jobs`.
 
 mod vector_chunk;
 

@@ -1,4 +1,5 @@
-//! Decides whether a collection's live model is being replaced, and says why not (decision 0170).
+//! Decides whether a collection's live model is being replaced, and says why not.
+//! See `docs/design/training.md#the-daily-job-schedules-and-studies`.
 //!
 //! The planner, the status and the problem `model_outdated` all read [`CollectionState::model_update_status`], so they
 //! cannot disagree. Applying a command never depends on that function, so a release may change its rules.

@@ -1,4 +1,5 @@
-//! The entries of an event's context that make it the state of an order line (decision 0153).
+//! The entries of an event's context that make it the state of an order line.
+//! See `docs/design/feedback-and-orders.md#order-lines`.
 
 use crate::connector_mark::ConnectorMark;
 use crate::event::Event;
@@ -69,7 +70,7 @@ impl Event {
     }
 }
 
-/// The way in which a purchase or a refund has arrived, from the most reliable to the least (decision 0176).
+/// The way in which a purchase or a refund has arrived, from the most reliable to the least.
 ///
 /// Each source gives a line another event id, so an order that has come in several ways is stored several times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

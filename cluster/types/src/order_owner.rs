@@ -1,4 +1,5 @@
-//! The keys and messages by which a gateway finds the users under whom an order is stored (decision 0175).
+//! The keys and messages by which a gateway finds the users under whom an order is stored.
+//! See `docs/design/feedback-and-orders.md#the-owner-of-an-order`.
 
 use crate::context::UNDATED_KEY;
 use crate::event::Event;

@@ -1,4 +1,4 @@
-//! The impressions of one user and list as one event, in the log and in the store (decision 0165).
+//! The impressions of one user and list as one event, in the log and in the store. See `docs/design/storage.md#events`.
 //!
 //! Events cannot gain a field, so a packed event has its items in its context. It is recognized by the position 0, and
 //! its id by not being a pseudonym. No release accepts either from a client.

@@ -1,5 +1,6 @@
 //! Products and their variants. Items that share a value of the schema's `product_attribute`, such as the sizes of one
-//! shirt, are the variants of one product. An item without a value is a product by itself (decision 0075).
+//! shirt, are the variants of one product. An item without a value is a product by itself.
+//! See `docs/design/models.md#products-and-variants`.
 
 use crate::ItemId;
 use crate::codec::FieldSince35;

@@ -1,4 +1,5 @@
-//! The text forms of pseudonyms, which replace user, session and event ids inside a cluster (decision 0065).
+//! The text forms of pseudonyms, which replace user, session and event ids inside a cluster.
+//! See `docs/design/security.md#pseudonyms`.
 //!
 //! | form | example | used by |
 //! |---|---|---|

@@ -1,4 +1,5 @@
-//! Purges, which remove deleted personal data from the nodes' files, and the receipts of erasures (decision 0066).
+//! Purges, which remove deleted personal data from the nodes' files, and the receipts of erasures.
+//! See `docs/design/storage.md#purges`.
 //!
 //! Purges are numbered from 1. A replica that is *purged through* a number holds nothing in any file that was deleted
 //! before the purge with that number started. Data that has merely expired may stay until a *full* purge.

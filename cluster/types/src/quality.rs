@@ -2,8 +2,8 @@
 //!
 //! The metrics of two jobs are usually not comparable: when the catalog grows, every metric falls, however good the
 //! model is. Each job therefore evaluates the live version next to its own model, on the events that arrived after the
-//! live version was trained. The two jobs' own metrics decide only if there are too few such events. See
-//! `docs/decisions/0033-comparison-with-live-version.md`. [`promotion`] decides whether a measured loss counts.
+//! live version was trained. The two jobs' own metrics decide only if there are too few such events.
+//! See `docs/design/training.md#comparing-with-the-live-version`. [`promotion`] decides whether a measured loss counts.
 
 pub mod baselines;
 pub mod exposure;

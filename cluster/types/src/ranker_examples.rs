@@ -1,4 +1,4 @@
-//! The ranker's training examples, as a job with `keep_examples` offers them for export (decision 0132).
+//! The ranker's training examples, as a job with `keep_examples` offers them for export.
 
 use crate::UserId;
 use crate::training::{AlgorithmSettings, SettingValue};

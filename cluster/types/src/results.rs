@@ -1,4 +1,4 @@
-//! The counts behind the results: what lists have earned by day, origin and item (decision 0149). None names a user.
+//! The counts behind the results: what lists have earned by day, origin and item. None names a user.
 
 use crate::DAY_MS;
 use crate::id::{EventId, ItemId, UserId};

@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The longest retention period in days: a hundred years.
 pub const MAX_KEEP_DAYS: u32 = 36_500;
 
-/// The first format with the automatic expiry and the other changes of decision 0167.
+/// The first format with the automatic expiry, partial purges, and heartbeats that forecast a full disk and count
+/// removed events.
 pub const AUTOMATIC_EXPIRY_FORMAT: u8 = 35;
 
 /// The lifetime of the cookie in which the script tag keeps a visitor's id.
@@ -63,7 +64,7 @@ impl EventRetention {
 }
 
 /// What a collection deletes without any retention period: old impressions, anonymous visitors who will not return, and
-/// users who have nothing left (decision 0167). It never applies to imported events.
+/// users who have nothing left. It never applies to imported events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AutomaticExpiry {
     impression_types: BTreeSet<String>,

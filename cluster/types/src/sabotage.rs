@@ -2,8 +2,8 @@
 //! all of the bugs, and each process activates at most one when it starts.
 //!
 //! Without the cargo feature `sabotage`, which is never a default, [`is_active`] is constantly false and [`choose`]
-//! fails. With the feature, the build must also set `DOCENT_SABOTAGE_BUILD=yes`. See `docs/decisions/0014-planted-bugs.md`
-//! and `make sabotage`.
+//! fails. With the feature, the build must also set `DOCENT_SABOTAGE_BUILD=yes`.
+//! See `chaos-tests/README.md#planted-bugs` and `make sabotage`.
 
 use std::fmt;
 

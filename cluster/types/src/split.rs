@@ -2,7 +2,7 @@
 //!
 //! A split replaces a shard, the *parent*, with two new shards, its *children*, and then *retires* the parent. A shard
 //! therefore owns the same slots for as long as it exists, and its id alone says whether a request was routed
-//! correctly. Decision 0059 describes the protocol.
+//! correctly. `docs/design/replication.md#shard-splits` describes the protocol.
 
 use crate::collection::CollectionState;
 use crate::error::{Error, ErrorKind};

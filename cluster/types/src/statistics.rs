@@ -1,4 +1,4 @@
-//! The statistics of online experiments (decision 0077).
+//! The statistics of online experiments. See `node/feedback/README.md#the-statistics-of-experiments`.
 //!
 //! Shards add up a metric's per-user totals as [`MetricSums`]. A [`MeanComparison`] turns the sums of two arms into a
 //! difference with its intervals, and a [`SampleRatioCheck`] tests whether the arms received their shares of the users.

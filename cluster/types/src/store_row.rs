@@ -1,4 +1,5 @@
-//! The attributes that an item has in one store or market, such as its stock and its price (decision 0126).
+//! The attributes that an item has in one store or market, such as its stock and its price.
+//! See `node/serving/README.md#why-a-stores-row-is-a-record`.
 
 use crate::error::{Error, Result};
 use crate::event::{validate_attributes, validate_name};

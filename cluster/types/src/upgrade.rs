@@ -1,8 +1,8 @@
 //! Rolling upgrades: the binary that each member runs, and the format in which the cluster writes.
 //!
 //! A new binary keeps writing the cluster's format, so that a member can return to its previous binary. An operator
-//! *finalizes* the upgrade once all members run the new one, which raises the cluster's format for good. See
-//! `docs/decisions/0088-rolling-upgrades.md`.
+//! *finalizes* the upgrade once all members run the new one, which raises the cluster's format for good.
+//! See `docs/design/formats-and-upgrades.md#layouts-only-grow`.
 
 mod feature;
 

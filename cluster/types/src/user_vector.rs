@@ -1,4 +1,4 @@
-//! User vectors that were computed elsewhere. They are personal data, so only user shards store them (decision 0131).
+//! User vectors that were computed elsewhere. They are personal data, so only user shards store them.
 
 use crate::collection::CollectionState;
 use crate::error::{Error, Result};

@@ -1,4 +1,4 @@
-//! How well a variant fits a page, a cart or a customer's purchases (decision 0185).
+//! How well a variant fits a page, a cart or a customer's purchases. See `docs/design/models.md#products-and-variants`.
 //!
 //! Items and products are named by the fingerprints of their ids. An *option* is the hash of an attribute value that
 //! tells variants apart, such as size M. A *feature* of an item is the item itself, its product or one of its options.

@@ -1,4 +1,5 @@
-//! The age of a write, by which a shard keeps one that has waited from replacing a newer one (decision 0111).
+//! The age of a write, by which a shard keeps one that has waited from replacing a newer one.
+//! See `docs/design/replication.md#late-writes`.
 
 use crate::error::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,5 @@
-//! The lifecycle of a collection: `active <-> dropped -> deleting -> deleted` (decisions 0127 and 0141).
+//! The lifecycle of a collection: `active <-> dropped -> deleting -> deleted`.
+//! See `docs/design/storage.md#collections`.
 
 use super::jobs::shards_not_placed;
 use super::placement::{REPLICA_ID_SHIFT, order_replica_deletions};

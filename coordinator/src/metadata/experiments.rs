@@ -1,4 +1,4 @@
-//! The lifecycle of an experiment: running, ended, final and removed (decision 0076).
+//! The lifecycle of an experiment: running, ended, final and removed.
 //!
 //! A node computes the counts, the points of the history and the guardrail's decisions. This module only stores them.
 

@@ -1,4 +1,4 @@
-//! Starts purges, and records how far each replica is purged and who writes the erasure list (decisions 0066 and 0068).
+//! Starts purges, and records how far each replica is purged and who writes the erasure list.
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict};
 use docent_types::backup::BackupReport;

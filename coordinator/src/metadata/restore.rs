@@ -1,5 +1,5 @@
 //! Applies the serving state of a backup: registers its versions, adds its experiments, and makes its live version
-//! live (decision 0089).
+//! live.
 //!
 //! Every record can be applied again, so a restore can be resumed. Once it is complete, none has any effect.
 

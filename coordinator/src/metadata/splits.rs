@@ -1,4 +1,4 @@
-//! The lifecycle of a shard split in the cluster metadata (decision 0059).
+//! The lifecycle of a shard split in the cluster metadata.
 //!
 //! The parent's log decides whether a split completes. The metadata creates the children's replicas, and learns the
 //! decision from the parent's replicas.

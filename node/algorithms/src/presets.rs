@@ -21,7 +21,7 @@ use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
 use crate::ranker::RankerKind;
 
-/// The default algorithm: every channel under a learned ranker (decisions 0047 and 0069).
+/// The default algorithm: every channel under a learned ranker.
 pub static HYBRID: CompositePreset = CompositePreset {
     name: "hybrid",
     description: "graph, transitions, orders, sequence, ials, content, trends and repeats under a learned ranker",
@@ -43,12 +43,12 @@ pub static HYBRID: CompositePreset = CompositePreset {
     extra_features: &[],
     candidates_per_list: 32,
     min_candidates_per_shard: 0,
-    // On ID-only data the additional channels contribute nothing, and the blend is cheaper (decision 0050).
+    // On ID-only data the additional channels contribute nothing, and the blend is cheaper.
     id_only_replacement: Some("blend"),
 };
 
-/// A weighted sum of the graph filter, a vector model and popularity (decision 0020). It beat both of its models on all
-/// six datasets of decision 0039. In a small catalog it may add EASE (decision 0187).
+/// A weighted sum of the graph filter, a vector model and popularity. It beat both of its models on all six datasets
+/// that were measured. In a small catalog it may add EASE.
 pub static BLEND: CompositePreset = CompositePreset {
     name: "blend",
     description: "graph, another algorithm and popularity in one ranking",

@@ -1,7 +1,7 @@
 //! The web console's built bundle, embedded so that `cargo build` needs no Node.js.
 //!
 //! Only the `docent` binary depends on this crate, and passes the files to the node that it starts. A new bundle
-//! therefore recompiles no server crate. See `docs/decisions/0080-console.md`.
+//! therefore recompiles no server crate.
 
 use include_dir::{Dir, include_dir};
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! One user's classified events, in a form that new events update and that stays small (decision 0164).
+//! One user's classified events, in a form that new events update and that stays small.
 //!
 //! Lists, live counts and results all read a [`UserActivity`]. Most events are *routine*: they belong to no order, are
 //! no dislike, and hide nothing at the time of the user's newest event, like views and impressions. Lists and live

@@ -1,4 +1,4 @@
-//! Counts experiments from the users' enrollments and events (decision 0076).
+//! Counts experiments from the users' enrollments and events.
 //!
 //! Nothing is accumulated, so erasures, retries, late events and shard splits need no correction.
 

@@ -1,4 +1,4 @@
-//! What a user was shown, and what they clicked on (decision 0100).
+//! What a user was shown, and what they clicked on.
 //!
 //! The evidence is the user's impression events and stored recommendations. Everything here is computed from one user's
 //! records and never stored, so consent, erasure, merges and retention apply to it without further code.

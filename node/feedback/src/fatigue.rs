@@ -1,4 +1,4 @@
-//! Finds the items that a user keeps ignoring (decision 0078).
+//! Finds the items that a user keeps ignoring.
 //!
 //! An item is fatigued once it was shown in enough visits since its last positive event. The evidence is the user's
 //! impression events if there are recent ones, and otherwise the lists that the user was served. Old visits count less.

@@ -1,4 +1,4 @@
-//! Matches one user's refunds with their purchases, and so decides what the user has kept (decision 0162).
+//! Matches one user's refunds with their purchases, and so decides what the user has kept.
 //!
 //! A *refund* is a cancellation or a return. It applies to the purchase of its product in the order that it names, or
 //! else to the latest earlier one that is not known to be of another order. Without a value, it refunds all of it.

@@ -1,4 +1,4 @@
-//! Counts what lists have earned (decision 0149).
+//! Counts what lists have earned. See `docs/design/feedback-and-orders.md#results`.
 //!
 //! A shard's results are the sum of two parts. This module derives one from the stored events into a [`ResultTable`].
 //! The shard stores the part that no event can tell: the served lists, and the contributions of events that have expired

@@ -2,7 +2,7 @@
 //! forwards the work to the shards that own the data.
 //!
 //! The operations of the API are in `docent-handlers` and `docent-recommend`, and HTTP and gRPC in `docent-transport`.
-//! A node depends only on this crate (decision 0097). Each module below uses only those above it.
+//! A node depends only on this crate. Each module below uses only those above it.
 //!
 //! | module | responsibility |
 //! |---|---|

@@ -2,7 +2,7 @@
 //!
 //! In each chunk of 16 values, the first eight occupy the low halves of eight words and the last eight the high halves.
 //! One shift and one mask therefore expand a SIMD register of words into two registers of `f32`. The format halves the
-//! bytes that a half pass reads from the network and from the CPU caches (decision 0028).
+//! bytes that a half pass reads from the network and from the CPU caches.
 
 /// The number of values that are interleaved as one chunk.
 const VALUES_PER_CHUNK: usize = 16;

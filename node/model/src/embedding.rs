@@ -2,7 +2,7 @@
 //!
 //! An encoder's vectors all point in roughly the same direction, so their mean is subtracted. The remainder is
 //! projected onto its principal axes (PCA), and each axis becomes a term. These terms have signed frequencies, so that
-//! unrelated items have a similarity of 0 on average, as they do with words. Decision 0051 has the measurements.
+//! unrelated items have a similarity of 0 on average, as they do with words.
 
 use crate::arithmetic::{add_scaled, dot, inverse_norm, with_norm};
 use crate::content::TermFrequencies;

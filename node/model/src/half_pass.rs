@@ -78,7 +78,7 @@ impl<'a> HalfPass<'a> {
     /// Moves every row towards its optimum, starting from its value in `rows` (`dim` values for each row of
     /// `adjacency`). Returns each row's term of the objective, which never increases.
     ///
-    /// This is several times faster than [`Self::solve`] and trains an equally good model (decision 0017). A row's
+    /// This is several times faster than [`Self::solve`] and trains an equally good model. A row's
     /// result does not depend on the other rows being refined.
     ///
     /// # Errors

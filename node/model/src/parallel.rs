@@ -51,7 +51,7 @@ fn run_on_threads(threads: usize, drain: &(dyn Fn() + Sync)) {
 /// result.
 ///
 /// Yielding lets a waiting query run immediately instead of at the end of the time slice. On a busy machine it can
-/// starve training, so the node enables it only while training gets its guaranteed share of the CPU (decision 0057).
+/// starve training, so the node enables it only while training gets its guaranteed share of the CPU.
 pub fn set_yielding(is_yielding: bool) {
     IS_YIELDING.store(is_yielding, Ordering::Relaxed);
 }

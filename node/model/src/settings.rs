@@ -22,7 +22,7 @@ pub const MAX_DIM: u16 = 512;
 ///
 /// Training takes a few conjugate gradient steps from the previous epoch's row towards this solution
 /// ([`crate::half_pass::HalfPass::refine`]), whereas fold-in solves it exactly. The number of steps is chosen for each
-/// row automatically (decision 0017).
+/// row automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct IalsHyperparameters {

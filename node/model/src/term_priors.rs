@@ -1,4 +1,4 @@
-//! What a user's attributes and first likes say about the terms of the items that they want (decision 0105).
+//! What a user's attributes and first likes say about the terms of the items that they want.
 //!
 //! [`crate::priors`] relates attributes to single items, and so knows nothing of an item without likes. Terms carry over
 //! to such items. Their weights are log odds ratios that are shrunk towards the likes of all users (Monroe, Colaresi and

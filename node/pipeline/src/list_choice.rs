@@ -1,4 +1,4 @@
-//! Lets a scenario choose the kind of list (decision 0148).
+//! Lets a scenario choose the kind of list.
 //!
 //! A page sends what it knows: its user, its item and its cart. The request is rewritten into the one that a client
 //! would have sent for the chosen kind, so no stage needs to know who chose it.

@@ -1,4 +1,5 @@
-//! Re-ranking: fills a page one position at a time from a pool of the best candidates (decision 0048).
+//! Re-ranking: fills a page one position at a time from a pool of the best candidates.
+//! See `docs/design/serving.md#re-ranking`.
 //!
 //! For each position, every eligible candidate starts with its relevance. The enabled [`Reranker`]s adjust these scores
 //! in the order of the list below, the highest score wins, and each re-ranker may then replace the winner. Pins and

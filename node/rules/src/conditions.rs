@@ -1,4 +1,4 @@
-//! Rules that have a `when`: a period, and a condition on the viewed item, the user or the history (decision 0148).
+//! Rules that have a `when`: a period, and a condition on the viewed item, the user or the history.
 //!
 //! Such a rule is compiled like any other, but waits until [`CompiledRules::resolve`] knows the request's values.
 //! It then becomes an ordinary rule or is dropped, so neither shards nor pages know of conditions.

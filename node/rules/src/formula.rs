@@ -1,4 +1,4 @@
-//! Formulas, which compute a boost's factor from an item's values (decision 0129).
+//! Formulas, which compute a boost's factor from an item's values. See `docs/design/serving.md#boost-formulas`.
 //!
 //! A formula is stored in postfix order and evaluated for a batch of items at once, so each field is read and parsed
 //! once however often it is named. NaN stands for a missing value.

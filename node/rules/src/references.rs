@@ -1,4 +1,4 @@
-//! Rules that refer to the user's attributes (`channel not in user.muted`, decision 0072), to the viewed item
+//! Rules that refer to the user's attributes (`channel not in user.muted`), to the viewed item
 //! (`price < item.price`) or to the user's history (`all(prerequisites) in history`).
 //!
 //! Rules are compiled before any of these is read. [`CompiledRules::resolve`] then replaces each such clause by an

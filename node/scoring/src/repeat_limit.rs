@@ -1,4 +1,4 @@
-//! The limit on earlier purchases in a page of recommendations, for serving and for a job's replay (decision 0107).
+//! The limit on earlier purchases in a page of recommendations, for serving and for a job's replay.
 
 /// A page may have one earlier purchase for this many positions, and always one.
 const POSITIONS_PER_REPEAT: usize = 4;

@@ -1,4 +1,4 @@
-//! Keeps one state for each active user of a replica, which lists, popularity and results all read (decision 0164).
+//! Keeps one state for each active user of a replica, which lists, popularity and results all read.
 //!
 //! A state is read from the store once. From then on, the replica queues the user's new events on it before it
 //! acknowledges them, and the next reader adds them. A deletion, a correction, a merge or a change of consent drops the

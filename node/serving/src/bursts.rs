@@ -89,7 +89,7 @@ pub(crate) fn discount(buckets: &[BucketCounts], rules: &[BurstRule]) -> Option<
     (*bounded != *buckets).then_some(bounded)
 }
 
-/// Scales the counts of unnamed visitors down to those of all other users plus the allowance (decision 0179). Unlike a
+/// Scales the counts of unnamed visitors down to those of all other users plus the allowance. Unlike a
 /// burst rule, this does not depend on what is usual, which a patient attacker can change.
 fn bound_unnamed(span: &mut [BucketCounts]) {
     for kind in CountKind::ALL {

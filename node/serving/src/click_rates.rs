@@ -1,4 +1,5 @@
-//! The click model, which corrects personal lists by what users did with the items that they were shown (decision 0100).
+//! The click model, which corrects personal lists by what users did with the items that they were shown.
+//! See `docs/design/feedback-and-orders.md#the-click-model`.
 //!
 //! Everything here is a function of the live counts ([`docent_feedback::exposure`]) and of a request's seed, so replicas
 //! that have the same counts rank alike. `item_table/search.rs` runs a search with these parts.

@@ -1,5 +1,6 @@
 //! The in-memory items of all shards that a node has of one collection: their popularity, their facets, and one index per
-//! model version. A search therefore costs the same however many shards there are (decision 0145).
+//! model version. A search therefore costs the same however many shards there are.
+//! See `docs/design/serving.md#one-item-table`.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Serves the variants of a product as one. Nothing here runs unless a product attribute is declared (decision 0075).
+//! Serves the variants of a product as one. Nothing here runs unless a product attribute is declared.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Reuses the results of a node's model searches when a request is repeated (decision 0115).
+//! Reuses the results of a node's model searches when a request is repeated.
 //!
 //! The key is a digest of everything that a search is given. A user's new event changes the query and a block changes
 //! the exclusions, so nothing has to tell this cache about users. The key also contains a generation, which the item

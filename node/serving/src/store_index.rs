@@ -1,4 +1,4 @@
-//! The rows of each store in one shard, for filters (decision 0126).
+//! The rows of each store in one shard, for filters.
 //!
 //! A clause is tested against each row of one store, so its cost does not depend on the number of stores. An inverted
 //! index for each store would take several times the memory, because few of a store's items share a price.

@@ -1,4 +1,4 @@
-//! Finds a shard's items by the words of their titles (decision 0122).
+//! Finds a shard's items by the words of their titles. See `node/serving/README.md#why-titles-have-their-own-index`.
 //!
 //! The first look-up builds an immutable index of all titles. Later writes only note the titles that differ from it,
 //! and the next look-up builds a second, small index of those. After too many changes, or a long time without a

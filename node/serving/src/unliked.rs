@@ -1,4 +1,4 @@
-//! The visible items of a shard whose popularity is 0, and uniform samples of them for exploration (decision 0072).
+//! The visible items of a shard whose popularity is 0, and uniform samples of them for exploration.
 //!
 //! The set is a bitmap over the item numbers of the facet index, so that it can be intersected with an evaluated
 //! filter. A sample reads one bit for each item, and otherwise costs only as much as its size and its exclusions.

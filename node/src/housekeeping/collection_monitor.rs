@@ -1,4 +1,4 @@
-//! Starts and ends the background tasks of each collection, and suspends those of idle ones (decision 0127).
+//! Starts and ends the background tasks of each collection, and suspends those of idle ones.
 //!
 //! One request to each node returns a revision of every shard that it leads. A collection is idle if all its shards
 //! were reported twice in a row with the same revisions, and its local replicas have not changed either. An idle

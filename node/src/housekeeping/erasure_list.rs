@@ -1,9 +1,9 @@
-//! Writes the erasure list of each collection to `backup_dir` after each purge has started (decision 0068).
+//! Writes the erasure list of each collection to `backup_dir` after each purge has started.
 //!
 //! Every node with that setting registers in the cluster metadata. The live one with the lowest id writes the list. If
 //! it fails, it keeps trying, and the next one tries too. All of them mark the backups of deleted collections.
 //!
-//! A collection is deleted only after its last list has been saved, because its backups outlast it (decision 0141).
+//! A collection is deleted only after its last list has been saved, because its backups outlast it.
 
 use crate::housekeeping::erasure_list_refresh::ErasureListRefresher;
 use crate::internal_error;

@@ -1,4 +1,4 @@
-//! The task with which a shard's leader finishes merges and erasures that a gateway left half done (decision 0054).
+//! The task with which a shard's leader finishes merges and erasures that a gateway left half done.
 
 use crate::replicas::local_replica::{LocalReplicas, ReplicaState};
 use crate::replicas::user_snapshots::ReplicaSnapshots;

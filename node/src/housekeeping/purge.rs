@@ -1,4 +1,4 @@
-//! This node's part of a purge, which removes erased and deleted personal data from all its files (decision 0066).
+//! This node's part of a purge, which removes erased and deleted personal data from all its files.
 //!
 //! 1. All user shards are marked with the purge's number, and the erasures that are half done are finished.
 //! 2. Each local replica catches up, including the deletion of the events that have expired. If it has deleted anything

@@ -1,4 +1,4 @@
-//! Takes the scheduled backups that the coordinators assign to this node, and reports their outcomes (decision 0089).
+//! Takes the scheduled backups that the coordinators assign to this node, and reports their outcomes.
 //!
 //! The binary supplies the function that writes a backup. It is the code of `docent backup create`, and reaches the
 //! cluster through the public API on a connection within the process.

@@ -1,4 +1,4 @@
-//! Carries out the shard splits that the cluster metadata asks for (decision 0059).
+//! Carries out the shard splits that the cluster metadata asks for. See `docs/design/replication.md#shard-splits`.
 //!
 //! A parent's leader fills the two children through their own Raft logs and then retires the parent. A child is an
 //! ordinary Raft group from the start, so a replica that is down or lags catches up like any other.

@@ -1,5 +1,4 @@
-//! Keeps the results of the user shards that this node leads up to date, so that a report reads no event (decision
-//! 0149).
+//! Keeps the results of the user shards that this node leads up to date, so that a report reads no event.
 //!
 //! A new leader counts its shard once. It then keeps the state that it has counted, its *baseline*, and rereads only
 //! the users who have changed since.

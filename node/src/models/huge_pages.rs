@@ -1,4 +1,4 @@
-//! Turns transparent huge pages on only for a node whose catalog gains from them (decision 0120).
+//! Turns transparent huge pages on only for a node whose catalog gains from them.
 //!
 //! A search mostly waits for memory, and huge pages shorten those waits. They also make memory resident that the
 //! allocator has only reserved, which is a large part of what a small node uses.

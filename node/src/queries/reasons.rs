@@ -1,4 +1,4 @@
-//! Measures which likes raised the rows of a list, by leaving them out of the history one at a time (decision 0108).
+//! Measures which likes raised the rows of a list, by leaving them out of the history one at a time.
 
 use crate::models::item_rows::ItemRowFetcher;
 use docent_feedback::Interaction;

@@ -1,4 +1,5 @@
-//! Serves a user's blocks to a gateway that cannot reach the shard's leader (decision 0057).
+//! Serves a user's blocks to a gateway that cannot reach the shard's leader.
+//! See `docs/design/serving.md#blocks-without-a-leader`.
 
 use crate::replicas::backup::ensure_not_restoring;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};

@@ -1,4 +1,4 @@
-//! Decides whether an operator may make a local replica the only one of its shard (decision 0110).
+//! Decides whether an operator may make a local replica the only one of its shard.
 //!
 //! That discards the other replicas, so each of them is asked first. One that does not respond counts as lost only if
 //! the coordinators have marked its node as down too, because this node may be the one that is cut off.

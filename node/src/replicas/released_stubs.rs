@@ -1,4 +1,4 @@
-//! The stubs of an item shard whose events an undo is deleting (decision 0111).
+//! The stubs of an item shard whose events an undo is deleting.
 //!
 //! Only the user shards know whether an item has other events, and their counts arrive with a delay. Every replica
 //! therefore watches these stubs for a while, and the leader removes those whose count is zero. A count that was wrong

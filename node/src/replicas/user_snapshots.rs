@@ -1,5 +1,5 @@
 //! Pauses merges and pins the state of a user shard's replica, for the snapshots that are taken for backups, exports
-//! and training (decision 0054).
+//! and training.
 //!
 //! Pauses and pins live in this replica's memory only and end by a timeout, so a gateway that dies leaves nothing
 //! behind. Losing either is safe: the gateway compares merge versions, which are replicated.

@@ -176,7 +176,7 @@ fn push_row(table: &[u8], row_bytes: usize, row: u32, bytes: &mut Vec<u8>) {
 
 /// Returns one page of the first rows in `list`. Consecutive rows are sliced from the table; others are copied.
 ///
-/// The page is always filled, because the overhead of an extra page exceeds the cost of the copy (decision 0028).
+/// The page is always filled, because the overhead of an extra page exceeds the cost of the copy.
 fn table_page(table: &Bytes, row_bytes: usize, list: &[u32]) -> Bytes {
     let list = &list[..list.len().min((MAX_PAGE_BYTES / row_bytes).max(1))];
     let are_consecutive = list.windows(2).all(|pair| pair[0].checked_add(1) == Some(pair[1]));

@@ -42,7 +42,7 @@ fn has_recent_customer(users: &[UserHistory]) -> bool {
     likes_of_customers.any(|like| newest_day - day(like) <= MAX_DAYS_WITHOUT_CUSTOMERS)
 }
 
-/// Keeps unnamed visitors only while they do not outnumber the other users of any of their items (decision 0179).
+/// Keeps unnamed visitors only while they do not outnumber the other users of any of their items.
 fn bound_unnamed_users(users: &mut Vec<UserHistory>) {
     let mut remaining_by_item: HashMap<u32, i64> = HashMap::new();
     for user in users.iter() {

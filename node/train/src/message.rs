@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{borrow::Cow, time::Duration};
 
 /// The maximum size of a page. It is small enough that a query never waits more than a fraction of a millisecond behind
-/// a page (decision 0022), and it fits in one 64 KiB segment with all headers (decision 0028).
+/// a page, and it fits in one 64 KiB segment with all headers.
 pub const MAX_PAGE_BYTES: usize = 60 << 10;
 
 /// Identifies a session, which is a worker's state for one run (the training of one model) in one attempt of a job.

@@ -1,4 +1,4 @@
-//! The request that measures which items of a history raised the rows of a list (decision 0108).
+//! The request that measures which items of a history raised the rows of a list.
 
 use docent_types::codec::FieldSince35;
 use docent_types::context::RequestContext;

@@ -1,4 +1,4 @@
-//! Checks what a personal list costs and contains in clusters that are too large for real processes (decision 0142).
+//! Checks what a personal list costs and contains in clusters that are too large for real processes.
 
 use docent_checker::MemberName;
 use docent_checker::collections::DEFAULT_COLLECTION;

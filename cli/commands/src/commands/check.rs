@@ -1,4 +1,4 @@
-//! `docent check`: compares a cluster with the checklist for production, and adds its health problems (decision 0189).
+//! `docent check`: compares a cluster with the checklist for production, and adds its health problems.
 
 mod public_address;
 

@@ -1,4 +1,5 @@
-//! `docent setup create|connect`: generates all that a production cluster on machines needs (decision 0189).
+//! `docent setup create|connect`: generates all that a production cluster on machines needs.
+//! See `cluster/deploy/README.md#why-the-setup-is-generated`.
 
 mod files;
 

@@ -1,4 +1,5 @@
-//! Removes the lines that a connector has stored and its source no longer has (decision 0177).
+//! Removes the lines that a connector has stored and its source no longer has.
+//! See `cli/database/README.md#why-it-reconciles`.
 //!
 //! A line is an event that its next state replaces, such as that of an order line.
 

@@ -1,4 +1,4 @@
-//! Hides the items that are missing from files that hold the whole catalog (decision 0086).
+//! Hides the items that are missing from files that hold the whole catalog.
 //!
 //! The files are read twice. The first pass only collects ids, so that every reason to refuse is known before anything
 //! changes. Hiding is an ordinary update of an item's expiry by the same import, so undoing the import reverts it.

@@ -1,4 +1,4 @@
-//! Tells the rows of stores from those of a catalog where the header alone cannot (decision 0180).
+//! Tells the rows of stores from those of a catalog where the header alone cannot.
 
 use super::doubts::MAX_JUDGED_COLUMNS;
 use super::names;

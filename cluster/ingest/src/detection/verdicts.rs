@@ -1,4 +1,4 @@
-//! Finds a column of two values that says whether the user liked the item, in any language (decision 0180).
+//! Finds a column of two values that says whether the user liked the item, in any language.
 //!
 //! People agree on which items are good, so a verdict differs between items by more than chance, whereas a circumstance
 //! such as the device does not. Values cannot show which of the two is the praise, so only a known name settles it.

@@ -1,4 +1,4 @@
-//! Reads the stock that an item has in each store, warehouse or region (decision 0126).
+//! Reads the stock that an item has in each store, warehouse or region.
 
 use super::Cells;
 use super::formats::FeedField;

@@ -1,4 +1,4 @@
-//! Makes a purchase, a cancellation, a return or a removal of each row of a file of orders (decision 0153).
+//! Makes a purchase, a cancellation, a return or a removal of each row of a file of orders.
 
 use super::frequent_customers::FrequentCustomers;
 use super::values::{OrderStatus, is_guest, is_visitor_id, names_credit, parse_number};

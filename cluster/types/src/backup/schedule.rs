@@ -1,4 +1,4 @@
-//! The schedule of backups, and the record of their outcomes (decision 0089).
+//! The schedule of backups, and the record of their outcomes.
 
 use crate::codec::FieldSince35;
 use crate::collection::CollectionName;

@@ -1,5 +1,5 @@
 //! The *serving state* of a backup: the models, experiments and API keys with which a restored cluster responds as the
-//! original did (decision 0089).
+//! original did. See `docs/design/storage.md#backups`.
 
 use crate::api_key::{ApiKey, ApiKeyId, ApiKeyState};
 use crate::codec::FieldSince35;

@@ -1,4 +1,4 @@
-//! Caps the totals of single users, so that one wholesale order or one crawler cannot blur a verdict (decision 0112).
+//! Caps the totals of single users, so that one wholesale order or one crawler cannot blur a verdict.
 //!
 //! This is winsorization (Kohavi, Deng, Longbotham and Xu, "Seven rules of thumb for web site experimenters", 2014).
 //! The cap follows from the users of all arms together, so it needs no unit and favours no arm. It depends only on the

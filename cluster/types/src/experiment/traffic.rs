@@ -1,4 +1,4 @@
-//! What an experiment would have counted in a collection's recent traffic, and how long one will need (decision 0150).
+//! What an experiment would have counted in a collection's recent traffic, and how long one will need.
 
 use super::results::{ArmCounts, ExperimentCounts};
 use super::{ExperimentDefinition, ExperimentMetric};

@@ -1,4 +1,4 @@
-//! Decides whether one copy of the cluster metadata continues another (decision 0109).
+//! Decides whether one copy of the cluster metadata continues another.
 //!
 //! A higher index does not prove that, because coordinators that start from an old copy of their data count through the
 //! same indexes again. Each leader therefore begins a *timeline*, as a promoted PostgreSQL server does. A recovery

@@ -1,4 +1,4 @@
-//! Names the rollback target, and decides when a large one gives its memory to the next version (decision 0120).
+//! Names the rollback target, and decides when a large one gives its memory to the next version.
 //!
 //! Such a target keeps its parts on disk. A request to return to it makes it [`ModelState::Staged`], so that the nodes
 //! load it again, and is refused until they have.

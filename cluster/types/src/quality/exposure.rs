@@ -1,4 +1,4 @@
-//! Corrects the comparison of two models for exposure (decision 0102).
+//! Corrects the comparison of two models for exposure.
 //!
 //! A like that came from a list rewards whichever model predicts what was shown. The more such likes there are, the
 //! larger a loss in NDCG must be to count, and the models are also compared by how they order the shown items.

@@ -1,4 +1,4 @@
-//! The figure of each kind of list beside its baseline, or the reason why a job has none (decision 0182). The command
+//! The figure of each kind of list beside its baseline, or the reason why a job has none. The command
 //! line, the API and the console all show what is decided here.
 
 use super::baselines::BaselineScore;

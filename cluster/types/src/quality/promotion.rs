@@ -1,4 +1,4 @@
-//! Decides which measured losses are evidence against a new version (decision 0169).
+//! Decides which measured losses are evidence against a new version.
 //!
 //! The paired comparison favours the live version. That version was trained on most of the holdout, which the evaluated
 //! model was not, and its lists caused some of the likes. Each job's own evaluation has neither bias, and ranks as

@@ -1,5 +1,5 @@
 //! The metrics of a model whose job replays held-out requests as they would have been served, beside simple baselines.
-//! See `docs/decisions/0069-default-model.md`.
+//! See `docs/design/training.md#evaluation`.
 
 use super::exposure::{ExposureBaseline, ExposureComparison};
 use super::headline::{BaselineVerdict, QualityHeadline};

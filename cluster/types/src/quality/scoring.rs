@@ -1,4 +1,4 @@
-//! The metrics that say how a job has limited the scoring terms, and what it could not replay (decision 0137).
+//! The metrics that say how a job has limited the scoring terms, and what it could not replay.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Removes from the arms' means the part that a covariate predicts (decision 0188).
+//! Removes from the arms' means the part that a covariate predicts.
 //!
 //! This is CUPED (Deng, Xu, Kohavi and Walker, "Improving the sensitivity of online controlled experiments by utilizing
 //! pre-experiment data", 2013). The slope is fitted to both arms together, without regard to who is in which. If the

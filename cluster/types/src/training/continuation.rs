@@ -2,8 +2,8 @@
 //!
 //! A job asks for that with `warm_epochs` or with `incremental`, whichever its algorithm declares. The coordinator
 //! records the parent in `warm_from`. A continued version still holds what its ancestors learned from users who have
-//! since been erased or have opted out, so `full_run_hours` limits the age of every chain of versions. See
-//! `docs/decisions/0061-incremental-retraining.md`.
+//! since been erased or have opted out, so `full_run_hours` limits the age of every chain of versions.
+//! See `docs/design/training.md#continuing-from-a-version`.
 
 use super::SettingDefault::Unset;
 use super::{AlgorithmSettings, SettingValue, SettingsTable, TrainSettings, integer, positive};

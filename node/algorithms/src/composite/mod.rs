@@ -1,4 +1,5 @@
-//! Models with several channels: multi-channel retrieval followed by a ranker (decisions 0047 and 0058).
+//! Models with several channels: multi-channel retrieval followed by a ranker.
+//! See `docs/design/models.md#channels-and-a-ranker`.
 //!
 //! Training has no feature code of its own, which rules out training-serving skew. Each item owner loads its share of
 //! the version that was trained on the holdout split into the serving index, and the user workers replay their held-out

@@ -31,7 +31,7 @@ use docent_types::{Error, Result};
 use std::sync::Arc;
 
 docent_types::settings! {
-    /// The settings of every composite model. Decision 0058 has the measurements.
+    /// The settings of every composite model.
     pub(super) struct RetrievalOptions {
         /// Number of items up to which a query searches the whole catalog. In a larger one it reads this many vectors
         /// and a quarter as many content postings, and the metric candidates.vector_recall says what that misses
@@ -40,7 +40,7 @@ docent_types::settings! {
 }
 
 docent_types::settings! {
-    /// Decision 0061 describes incremental jobs.
+    /// `docs/design/training.md#continuing-from-a-version` describes incremental jobs.
     struct IncrementalOptions {
         /// Update the live version with what has changed since it was trained, and keep its ranker. If that is not
         /// possible, the job is a full run and says why

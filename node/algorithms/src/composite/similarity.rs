@@ -1,4 +1,4 @@
-//! Scores the alternatives to one item, by behavior and content together (decision 0106).
+//! Scores the alternatives to one item, by behavior and content together.
 //!
 //! The ranker predicts a user's next like, which is often a best seller or a complement, so it is not used. Behavior
 //! counts as far as both items have likes and are not bought in the same orders, and content decides the rest.

@@ -1,7 +1,7 @@
 //! The baseline of every kind of list: the recent best sellers, as they were at each moment of a replay.
 //!
 //! A *sale* is a like that reaches the goal. Sales decay exponentially, and a list is compared with the half-life that
-//! does best on the same requests, as a team would have tuned it (decision 0182).
+//! does best on the same requests, as a team would have tuned it.
 
 use super::ReplayedUser;
 use docent_model::arithmetic::{exp, ln};

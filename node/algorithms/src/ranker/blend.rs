@@ -1,5 +1,4 @@
-//! The blend: a weighted sum of the graph filter, a vector model and popularity (decision 0020). In a small catalog
-//! it may add EASE (decision 0187).
+//! The blend: a weighted sum of the graph filter, a vector model and popularity. In a small catalog it may add EASE.
 //!
 //! `docent_model::blend` has the formula and the search for its weights.
 
@@ -23,7 +22,8 @@ pub(super) const SCORE_NAMES: [&str; 4] = ["graph", "embeddings", "popularity", 
 const SCORE_COUNT: usize = 3;
 /// The index of the score of EASE, which a blend may lack.
 const EASE_INDEX: usize = SCORE_COUNT;
-/// The share of the weight that EASE has in a blend that uses it. Decision 0187 says why it is not fitted.
+/// The share of the weight that EASE has in a blend that uses it. It is not fitted, because users with few likes are
+/// not held out, and a share that suits the others can be too low for them.
 const EASE_SHARE: f32 = 0.875;
 /// The number of scores that come from a model. Popularity follows them.
 const MODEL_COUNT: usize = 2;

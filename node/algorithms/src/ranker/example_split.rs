@@ -1,4 +1,4 @@
-//! Splits the replayed requests by time, for a ranker that is trained outside of Docent (decision 0132).
+//! Splits the replayed requests by time, for a ranker that is trained outside of Docent.
 //!
 //! The export of examples and the evaluation of an imported ranker use the same rule. Newer events move the boundaries
 //! forward, so a later job does not test on what an earlier one has exported for training.

@@ -1,5 +1,5 @@
 //! Fits the weight of the term `ratings` to two questions: whether a user's held-out likes outrank their dislikes, and
-//! whether lists still have what users go on to choose (decision 0186).
+//! whether lists still have what users go on to choose. See `docs/design/models.md#ratings`.
 
 use super::learned::{MIN_REPLAYED_USERS, ndcg_gain};
 use super::{FittedRanker, ListKind, ModelRanker, NEGLIGIBLE_NDCG_SHARE, ReplayedRequest, ReplayedUser, RequestScorer};

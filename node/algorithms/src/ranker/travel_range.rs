@@ -1,4 +1,4 @@
-//! Learns whether users stay near the items that they liked before, and how near (decision 0105).
+//! Learns whether users stay near the items that they liked before, and how near.
 
 use super::features::{BuiltInFeature, is_repeat, proximity_to_km};
 use crate::channels::CompositeQuery;

@@ -55,7 +55,7 @@ async fn two_warm_epochs_are_as_good_as_a_full_run_from_scratch() {
     let cold = run(1, plan(WorkerAssignment::single_node(1))).await;
     assert_eq!((warm.losses.len(), cold.losses.len()), (2, 5));
     assert_ne!(hashes(&warm), hashes(&cold));
-    // The objective is within 1 %, as the holdout metrics are on real datasets (decision 0025).
+    // The objective is within 1 %, as the holdout metrics are on real datasets.
     assert!(warm.losses[1] < cold.losses[4] * 1.01, "{:?} {:?}", warm.losses, cold.losses);
     assert!(warm.losses[1] < cold.losses[1], "{:?} {:?}", warm.losses, cold.losses);
     assert_eq!(warm.counts, cold.counts, "items added since the earlier version are in the model");

@@ -1,4 +1,4 @@
-// Calls the OpenID Connect provider as a public client, with an authorization code and PKCE (decision 0158). Only
+// Calls the OpenID Connect provider as a public client, with an authorization code and PKCE. Only
 // viewers who use single sign-on load this file.
 
 import * as oauth from "oauth4webapi";

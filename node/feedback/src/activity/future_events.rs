@@ -1,5 +1,4 @@
-//! Finds the events that are further ahead than a gateway accepts, which only a wrong clock can have stored
-//! (decision 0173).
+//! Finds the events that are further ahead than a gateway accepts, which only a wrong clock can have stored.
 
 use super::UserActivity;
 use docent_types::limits::MAX_FUTURE_MS;

@@ -1,4 +1,4 @@
-//! Counts an order once although it has come in several ways (decision 0176).
+//! Counts an order once although it has come in several ways.
 //!
 //! A *copy* is what one source says about one item of one order. Copies are compared as a whole, because one source
 //! may have a line for each unit where another has a quantity.

@@ -1,4 +1,4 @@
-//! Counts of the goals that were reached in each store or market (decision 0184).
+//! Counts of the goals that were reached in each store or market.
 //!
 //! They have no buckets of time, whose number would multiply that of the stores. Each goal is decayed to the day of the
 //! count instead, so a shard that has any counts again every day.

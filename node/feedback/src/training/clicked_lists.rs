@@ -1,4 +1,4 @@
-//! Reads, for training, the lists from which a user chose their likes (decision 0102).
+//! Reads, for training, the lists from which a user chose their likes.
 
 use crate::context_features::encode_context;
 use crate::exposure::{ExposureEvent, Showing, join_showings};

@@ -1,5 +1,4 @@
-//! The collector, which turns the calls of Segment's and RudderStack's SDKs into events, attributes and merges
-//! (decision 0083).
+//! The collector, which turns the calls of Segment's and RudderStack's SDKs into events, attributes and merges.
 //!
 //! A request is first translated into a [`CollectorPlan`], which needs only the schema and the kind of the caller's
 //! credential. The gateway then carries the plan out. An SDK either drops a whole batch or sends all of it again, so a

@@ -1,4 +1,4 @@
-//! Starts, reports and ends experiments, and watches the running ones (decision 0076).
+//! Starts, reports and ends experiments, and watches the running ones.
 //!
 //! A report asks every user shard for its counts, and needs no coordinator. If a shard is missing, it shows the counts
 //! that were recorded last and says so, because a partial sum would be misleading.

@@ -1,4 +1,4 @@
-//! Sums the results of all user shards into a report, and says what it lacks (decision 0149).
+//! Sums the results of all user shards into a report, and says what it lacks.
 
 use docent_api::operations::Operation;
 use docent_api::results::{MISSING_SHARD_WARNING, ResultRow, ResultsReport, ResultsRequest, ResultsWarning};

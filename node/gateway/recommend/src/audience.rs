@@ -1,4 +1,5 @@
-//! The audience of an item: the users who should hear of it, best first (decision 0074).
+//! The audience of an item: the users who should hear of it, best first.
+//! See `node/gateway/README.md#why-an-audience-is-a-scan`.
 //!
 //! A request scans users in the order of listings until its time is up, and returns the best of them. The cursor holds
 //! all that is needed to continue, so any node can take over a scan. Every response is checked against the users'

@@ -1,4 +1,4 @@
-//! The rules for lists that a browser requests with a publishable key or a user token (decision 0067).
+//! The rules for lists that a browser requests with a publishable key or a user token.
 //!
 //! Whoever has such a credential is a stranger. A request may therefore choose a scenario but not change its business
 //! rules, and a response holds only what a page displays. [`Principal::authorize_user`] limits the users whom a request
@@ -100,7 +100,7 @@ impl RecommendHandlers<'_> {
         Ok(())
     }
 
-    /// Returns true if a page may be told to replace this id of a merged visitor (decision 0178). The id must look like
+    /// Returns true if a page may be told to replace this id of a merged visitor. The id must look like
     /// the script tag's, which nobody can guess, and the account must have no opt-out, which a new id would escape.
     pub(crate) async fn may_renew_visitor(self, visitor: &str, deadline: Deadline) -> bool {
         if visitor.len() != TAG_VISITOR_ID_DIGITS || !visitor.bytes().all(|byte| byte.is_ascii_hexdigit()) {

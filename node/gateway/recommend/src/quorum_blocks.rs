@@ -1,4 +1,4 @@
-//! Reads a user's blocks from a quorum of replicas when the shard's leader cannot be reached (decision 0057).
+//! Reads a user's blocks from a quorum of replicas when the shard's leader cannot be reached.
 //!
 //! An acknowledged block is in the log of a majority of the voters. A single follower may be missing it, but a set of
 //! replicas that intersects every majority includes one that has it, so the union of their responses is complete.

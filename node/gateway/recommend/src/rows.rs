@@ -1,4 +1,4 @@
-//! Serves the rows of one page, in which no item appears twice (decision 0073).
+//! Serves the rows of one page, in which no item appears twice.
 //!
 //! Rows run one after another on one snapshot of the cluster metadata, and each excludes the items of those before it.
 

@@ -1,4 +1,4 @@
-//! Holds back busy collections while they make the requests of a quiet one wait for a processor (decision 0127).
+//! Holds back busy collections while they make the requests of a quiet one wait for a processor.
 //!
 //! A fair queue lets a quiet request start at once, but each of its steps then waits behind all active requests in the
 //! queues of the runtime and of the kernel. That wait is measured as the lateness of a timer, which neither an election

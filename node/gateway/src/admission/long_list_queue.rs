@@ -1,4 +1,4 @@
-//! Keeps long lists from delaying short ones (decision 0118).
+//! Keeps long lists from delaying short ones.
 //!
 //! Only a few long lists are computed at a time. That alone leaves nothing to short lists on a small or shared machine,
 //! so long lists that had to queue are also paced: while short lists are slow, each waits as long as a short one takes.

@@ -1,4 +1,4 @@
-//! Limits the number of running requests, and makes the others wait briefly (decision 0118).
+//! Limits the number of running requests, and makes the others wait briefly.
 //!
 //! A free slot goes to the collection that holds the fewest, and there to the key that holds the fewest. Collections
 //! that hold few also have a [reserve](super::shares). A key's requests start in order, or newest first once the oldest

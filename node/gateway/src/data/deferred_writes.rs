@@ -1,4 +1,4 @@
-//! Writes deferred events, served lists and the counts of lists in rounds (decision 0166).
+//! Writes deferred events, served lists and the counts of lists in rounds.
 //!
 //! A log entry costs far more than a record in it, so a round has one entry for each shard and kind of record. Rounds
 //! and their entries run concurrently, so a shard without a leader delays no other.

@@ -1,4 +1,4 @@
-//! Streams the encrypted list of all erasures, opt-outs, blocks and take-downs (decision 0068).
+//! Streams the encrypted list of all erasures, opt-outs, blocks and take-downs.
 
 use crate::data::export::{ExportReadPoint, PageStream, ShardExporter};
 use crate::gateway::Gateway;

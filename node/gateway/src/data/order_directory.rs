@@ -1,4 +1,5 @@
-//! Reads and writes the directory that says which users have had an order (decision 0175).
+//! Reads and writes the directory that says which users have had an order.
+//! See `docs/design/feedback-and-orders.md#the-owner-of-an-order`.
 
 use crate::data::users::UserAccess;
 use crate::gateway::Gateway;

@@ -1,4 +1,4 @@
-//! Lets a product's id, which is its value of the schema's `product_attribute`, stand for its variants (decision 0178).
+//! Lets a product's id, which is its value of the schema's `product_attribute`, stand for its variants.
 //!
 //! Shops often number products and variants separately, so an item with the same id takes precedence, unless it is only
 //! a stub. Nothing here fails, because lists and events must not depend on every item shard: an id whose shard does not

@@ -1,4 +1,4 @@
-//! Stores the receipts of erasures, and prepares the user shards for a purge (decision 0066).
+//! Stores the receipts of erasures, and prepares the user shards for a purge.
 
 use crate::data::merge::ClusterUserShards;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};

@@ -1,4 +1,4 @@
-//! Snapshots of all user shards, for backups, exports and training (decision 0054).
+//! Snapshots of all user shards, for backups, exports and training.
 //!
 //! A merge moves data from one shard to another. A reader that visits the shards at different times would miss that
 //! data or see it twice. A snapshot pins every user shard's state at a moment when no merge or erasure is half done.

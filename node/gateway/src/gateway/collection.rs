@@ -1,4 +1,4 @@
-//! The collection in which a handle acts, and the state that a gateway keeps for each collection (decision 0127).
+//! The collection in which a handle acts, and the state that a gateway keeps for each collection.
 
 use super::pool::ShardWorkLimiter;
 use super::{CoordinatorClient, Gateway, GatewayInner};

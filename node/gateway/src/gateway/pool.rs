@@ -1,4 +1,4 @@
-//! The slots, memory and queues of a query port, which exist once for each class of callers (decision 0114).
+//! The slots, memory and queues of a query port, which exist once for each class of callers.
 //!
 //! Anybody can get a page's credentials, so nothing that such a request holds may be missing for the backend's.
 

@@ -1,4 +1,5 @@
-//! Tells when a request arrived, and how long it may have waited for this node (decision 0111).
+//! Tells when a request arrived, and how long it may have waited for this node.
+//! See `docs/design/replication.md#late-writes`.
 
 use super::Gateway;
 use super::admission::slot_wait;

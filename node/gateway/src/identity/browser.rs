@@ -1,4 +1,4 @@
-//! The errors for a browser, which calls with a publishable key or a user token (decision 0067).
+//! The errors for a browser, which calls with a publishable key or a user token.
 
 use docent_types::{Error, ErrorKind, Result};
 

@@ -1,4 +1,5 @@
-//! This node's copy of the OpenID Connect provider's keys, and the people whom they identify (decision 0158).
+//! This node's copy of the OpenID Connect provider's keys, and the people whom they identify.
+//! See `docs/design/security.md#single-sign-on`.
 //!
 //! One task fetches the keys. A request never calls the provider: it can only ask that task for its next fetch.
 

@@ -1,4 +1,4 @@
-//! The boundary between the ids that clients use and the pseudonyms that the rest of the cluster sees (decision 0065).
+//! The boundary between the ids that clients use and the pseudonyms that the rest of the cluster sees.
 //!
 //! Every user that a client names passes through [`IdTranslator::identify_user`]. An operation that skipped it would
 //! fail, because a plain user id is routed to no shard.

@@ -1,4 +1,4 @@
-//! Keeps requests going when a shard is split under them (decision 0059).
+//! Keeps requests going when a shard is split under them.
 //!
 //! A retired shard rejects every request with [`Error::shard_retired`]. The gateway then replaces it with its children
 //! in its own view, without waiting for the coordinators. The router passes that error on only when the next

@@ -1,4 +1,5 @@
-//! The bounded queue of the events and served lists that wait for the next round of writes (decision 0166).
+//! The bounded queue of the events and served lists that wait for the next round of writes.
+//! See `docs/design/replication.md#deferred-writes`.
 
 use crate::caller_class::CallerClass;
 use docent_proto::internal::shard::ShardResponse;

@@ -1,4 +1,4 @@
-//! Counts the lists that this node has served, until a shard has confirmed them (decision 0149).
+//! Counts the lists that this node has served, until a shard has confirmed them.
 
 use docent_types::CollectionId;
 use docent_types::results::{ListOrigin, ServedListBatch, ServedListCount, day_of};

@@ -12,7 +12,7 @@ use crate::sparse_scores::SparseScores;
 use external::ExternalPostingLists;
 use std::borrow::Cow;
 
-/// The weight of a dislike relative to a like, subtracted from an item's score. Measured in decision 0041.
+/// The weight of a dislike relative to a like, subtracted from an item's score.
 const DISLIKE_WEIGHT: f32 = 0.25;
 /// The approximate number of edges that are sorted at a time while lists are merged. They fit in a processor's cache.
 const EDGES_PER_MERGE_STEP: usize = 8_192;

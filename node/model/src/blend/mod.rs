@@ -217,7 +217,7 @@ impl TopScoreStats {
     /// of the geometric mean of the top scores per history entry.
     ///
     /// The unit only has to be far below the scores of recommended items. Any factor between a hundredth and a
-    /// millionth works equally well (decision 0020).
+    /// millionth works equally well.
     #[must_use]
     pub fn unit(&self) -> f32 {
         let log_unit = self.log_sum / self.user_count.max(1.0) - ln(1000.0);

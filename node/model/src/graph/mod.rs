@@ -109,7 +109,7 @@ pub enum ItemNorm {
 }
 
 impl Default for GraphFilterSettings {
-    /// Returns the values that were tuned on a holdout of Gowalla's training data (decision 0015).
+    /// Returns the values that were tuned on a holdout of Gowalla's training data.
     fn default() -> Self {
         Self {
             user_exponent: 0.7,

@@ -30,7 +30,7 @@ use std::sync::atomic::Ordering;
 /// stay in the L2 cache between steps. With 48 rows, refining takes 8 % longer at 64 dimensions.
 const TILE_ROWS: usize = 24;
 /// A row has converged when its residual has shrunk to this fraction of its initial norm. On a holdout of Gowalla, 0.5
-/// loses 3 % of recall, 0.3 loses 0.5 %, and 0.2 and 0.1 lose nothing (decision 0017).
+/// loses 3 % of recall, 0.3 loses 0.5 %, and 0.2 and 0.1 lose nothing.
 const RELATIVE_TOLERANCE: f32 = 0.2;
 /// The maximum number of steps for one row. On Gowalla the mean is 2.
 const MAX_STEPS: usize = 8;

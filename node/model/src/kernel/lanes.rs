@@ -1,7 +1,7 @@
 //! The SIMD abstraction on which the kernels are written: vectors of sixteen `f32`.
 //!
 //! Explicit vectors fix the axis along which a loop is vectorized. With plain arrays the compiler chose another axis
-//! for AVX-512, and the same loops ran six times slower (decision 0017).
+//! for AVX-512, and the same loops ran six times slower.
 
 /// The number of values in a vector. It is also the width of a tile and the unit of strides.
 pub(super) const LANES: usize = 16;

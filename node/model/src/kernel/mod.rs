@@ -8,7 +8,7 @@
 //!
 //! The loops are generic over `lanes::InstructionSet`. One implementation uses plain arrays, which the compiler turns
 //! into AVX2, and the others use NEON or AVX-512 intrinsics. AVX-512 saves 10 % of CPU time when refining rows of 64 to
-//! 256 dimensions, which is memory-bound, and 10 to 33 % on the other products (decision 0017).
+//! 256 dimensions, which is memory-bound, and 10 to 33 % on the other products.
 #[cfg(target_arch = "x86_64")]
 mod avx512;
 mod conjugate_gradient;

@@ -21,7 +21,7 @@
 //! [`LossKind::Bpr`] (Rendle et al., *BPR: Bayesian personalized ranking from implicit feedback*, UAI 2009) instead
 //! contrasts t with each negative separately: `sum_j (m_j / M) ln(1 + e_j / e_t)`, where `m_j = n_j / (S q_j)` and M is
 //! their sum. With shared negatives it needs the same three matrix products. It exists for comparison; softmax is the
-//! better loss (decision 0018).
+//! better loss.
 //!
 //! # How training is distributed
 //!
@@ -52,7 +52,7 @@
 //! **Network traffic per step.** Each user worker receives the distinct rows of its batches and S negatives, and
 //! returns the same rows once for each complete subtree that its virtual workers form in the reduction tree. That is
 //! one subtree if it runs all virtual workers, and at most 2 log2(64) for a contiguous range. Larger batches have fewer
-//! distinct rows per positive (decision 0018).
+//! distinct rows per positive.
 pub mod adagrad;
 pub mod gradients;
 mod loss;
@@ -114,7 +114,7 @@ pub enum LossKind {
 }
 
 impl Default for SoftmaxHyperparameters {
-    /// Returns values that were tuned on holdouts of training data (decision 0018). The best temperature is 0.07 on
+    /// Returns values that were tuned on holdouts of training data. The best temperature is 0.07 on
     /// Gowalla and 0.1 on citeulike and MovieLens. The number of negatives is a quarter of the batch.
     fn default() -> Self {
         Self {
@@ -168,7 +168,7 @@ impl SoftmaxHyperparameters {
 /// Returns an item's popularity prior, `(positives + 1)^exponent`.
 ///
 /// The prior adds the bias `temperature * ln(prior)` to the item's score, because unit vectors alone capture too little
-/// of overall popularity (decision 0018).
+/// of overall popularity.
 #[must_use]
 pub fn popularity_prior(exponent: f32, positives: u32) -> f32 {
     power(f64::from(positives) + 1.0, f64::from(exponent)) as f32

@@ -5,7 +5,7 @@ use super::{
 };
 
 /// The minimum number of steps per epoch. Without it, a small dataset would fit in one batch and get only one update
-/// per epoch (decision 0018).
+/// per epoch.
 pub const MIN_STEPS_PER_EPOCH: u64 = 12;
 
 /// Returns the number of steps per epoch, given the total number of positives of all virtual workers.

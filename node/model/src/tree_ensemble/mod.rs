@@ -1,4 +1,4 @@
-//! Decision trees that LightGBM or XGBoost has trained: reading their files, and predicting as they do (decision 0132).
+//! Decision trees that LightGBM or XGBoost has trained: reading their files, and predicting as they do.
 //!
 //! Both libraries' splits are converted to one rule on `f32` values, so that the code which scores an import's sample
 //! rows is the code which scores requests.

@@ -1,4 +1,4 @@
-//! Stage: finds the user's arm in the request's experiment, and enrolls the user with their first list (decision 0076).
+//! Stage: finds the user's arm in the request's experiment, and enrolls the user with their first list.
 //!
 //! The arm decides the rules and the model version, which are needed to load the user. A request therefore starts with
 //! the arm that the hash of its user id gives. Only after a merge can the user's shard know of another one, and the

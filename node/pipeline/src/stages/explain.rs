@@ -1,5 +1,5 @@
-//! Stage: gives each item its main reason, and the history items that raised its score (decision 0108). It runs only if
-//! the request sets `explain`. With `features`, it adds the ranker's features.
+//! Stage: gives each item its main reason, and the history items that raised its score. It runs only if the request
+//! sets `explain`. With `features`, it adds the ranker's features. See `docs/design/serving.md#reasons`.
 //!
 //! | module | contents |
 //! |---|---|

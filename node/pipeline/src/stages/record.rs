@@ -58,7 +58,7 @@ pub(crate) fn record_recommendation(
     recommendation_id
 }
 
-/// Returns true if a browser has chosen the list's items, so that being listed proves nothing (decision 0179).
+/// Returns true if a browser has chosen the list's items, so that being listed proves nothing.
 fn is_chosen_by_page(context: &QueryContext<'_, impl PipelineBackend>) -> bool {
     let request = &context.request;
     context.backend.is_browser() && (request.candidates.is_some() || request.exclude_ids.len() > MAX_SIGNED_EXCLUSIONS)

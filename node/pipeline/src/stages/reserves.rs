@@ -1,4 +1,4 @@
-//! Stage: fills a page of which some positions are reserved for the items of a filter (decision 0072).
+//! Stage: fills a page of which some positions are reserved for the items of a filter.
 //!
 //! The reserves divide the items into groups: an item belongs to the first reserve whose filter it passes, or else to
 //! the unreserved positions. Each group fills its positions with the ordinary fetch rounds, so exclusions, caps and

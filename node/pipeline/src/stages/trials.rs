@@ -1,4 +1,4 @@
-//! Stage: gives some positions of a personal list to items whose click rate is still uncertain (decision 0100).
+//! Stage: gives some positions of a personal list to items whose click rate is still uncertain.
 //!
 //! Each shard returns such items with a sampled score. At a trial position, the best of them takes the place if that score
 //! beats the item that would otherwise be there. Trials come from the same scan as all candidates, so filters and

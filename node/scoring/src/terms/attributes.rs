@@ -1,4 +1,4 @@
-//! A prior for a new user's attributes (decision 0105).
+//! A prior for a new user's attributes.
 //!
 //! The ranker is fitted on items with likes, where co-occurrence already explains a user's trade or genre. It therefore
 //! learns little about attributes that carries over to new users and new items.

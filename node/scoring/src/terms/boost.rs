@@ -1,4 +1,4 @@
-//! The request's boosts and its boost formula, which multiply the odds that an item is chosen (decisions 0072 and 0129).
+//! The request's boosts and its boost formula, which multiply the odds that an item is chosen.
 
 use crate::{LiveEvidence, LiveTerm};
 

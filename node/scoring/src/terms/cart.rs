@@ -1,4 +1,4 @@
-//! A prior for a user who is buying. The ranker does not know the types of the last likes (decision 0105).
+//! A prior for a user who is buying. The ranker does not know the types of the last likes.
 
 use crate::{ModelTerm, RankedCandidate, TermContext};
 use docent_model::ranker::BuiltInFeature;

@@ -1,4 +1,4 @@
-//! The click model, which corrects a ranking by what users did with the items that they were shown (decision 0100).
+//! The click model, which corrects a ranking by what users did with the items that they were shown.
 
 use crate::{LiveEvidence, LiveTerm};
 use docent_types::click_model::{ClickFeature, ClickVector};

@@ -1,4 +1,4 @@
-//! Scores items with no or few training likes by their content (decisions 0047, 0104 and 0137).
+//! Scores items with no or few training likes by their content.
 //!
 //! The ranker never saw an item without likes, so the term moves such an item from the ranker's score to an estimate.
 //! A regression maps the item's *affinity* to the user to the score that trained candidates with that affinity get.

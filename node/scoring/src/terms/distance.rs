@@ -1,4 +1,5 @@
-//! A prior for users who stay near the items that they liked before (decision 0105).
+//! A prior for users who stay near the items that they liked before.
+//! See `docs/design/models.md#terms-beside-the-ranker`.
 
 use crate::{ModelTerm, RankedCandidate, TermContext};
 use serde::{Deserialize, Serialize};

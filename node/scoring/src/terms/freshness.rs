@@ -1,4 +1,4 @@
-//! What an item's age adds to its score, with weights that a job learns from its replay (decision 0104).
+//! What an item's age adds to its score, with weights that a job learns from its replay.
 
 use super::cold_start::is_untrained;
 use crate::{ModelTerm, RankedCandidate, TermContext};

@@ -1,5 +1,5 @@
 //! Whether an item pleases those who try it. The ranker learns from likes alone, which also count how often it was
-//! shown (decision 0186).
+//! shown.
 
 use crate::{ModelTerm, RankedCandidate, TermContext};
 

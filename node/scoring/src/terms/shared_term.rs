@@ -1,4 +1,5 @@
-//! A prior for what a new user's first likes have in common, such as a genre (decision 0105).
+//! A prior for what a new user's first likes have in common, such as a genre.
+//! See `docs/design/models.md#terms-beside-the-ranker`.
 
 use crate::{ModelTerm, RankedCandidate, TermContext};
 use docent_model::ranker::BuiltInFeature;

@@ -45,7 +45,7 @@ const HALF_WEIGHT_CONVERSIONS: f32 = 300.0;
 pub(crate) enum ModelBasis {
     /// Likes, of which no list has caused this many.
     Likes { organic_count: f32 },
-    /// The share of each item's ratings that are good (decision 0186).
+    /// The share of each item's ratings that are good.
     Ratings,
 }
 

@@ -1,5 +1,4 @@
-//! Weighs an item's likes by how often they reach the goal, so that best sellers outrank what is only looked at
-//! (decision 0184).
+//! Weighs an item's likes by how often they reach the goal, so that best sellers outrank what is only looked at.
 //!
 //! The factor is `(goals + 1) / (expected goals + 1)`, where the catalog's rate of conversion gives the expectation.
 //! That is the posterior mean of a Poisson rate with an exponential prior. Items that could have sold often are thus

@@ -1,4 +1,4 @@
-//! Lowers the popularity of items whose likes have collapsed, such as goods whose season is over (decision 0104).
+//! Lowers the popularity of items whose likes have collapsed, such as goods whose season is over.
 //!
 //! An item's likes in a recent window are compared with those that the time before it predicts. The prediction falls
 //! with the whole catalog's traffic, so a quiet week or an old data set lowers nothing. An item recovers as soon as its

@@ -1,4 +1,4 @@
-//! Ranks popular items for one store, by a mixture of the overall score and the store's own sales (decision 0184).
+//! Ranks popular items for one store, by a mixture of the overall score and the store's own sales.
 //!
 //! A store's sales are modelled as Dirichlet-multinomial around those of all stores. The weight of its own is the part
 //! of their deviation that chance does not explain (Efron and Morris 1975). Merging items into bins leaves a

@@ -1,4 +1,4 @@
-//! What a tombstone keeps of an item, so that the likes of a sold or closed item still show a taste (decision 0105).
+//! What a tombstone keeps of an item, so that the likes of a sold or closed item still show a taste.
 //!
 //! The labels have the form of an [`Item`] that expired when it was deleted. Only models read them.
 

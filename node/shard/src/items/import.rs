@@ -1,4 +1,4 @@
-//! Partial updates of items by imports, and the undo log that reverts them (decision 0055).
+//! Partial updates of items by imports, and the undo log that reverts them.
 //!
 //! An [`UndoRecord`] is stored with each item. For each recent import it holds the earlier value of every field that
 //! the import changed, and a hash of the value that it wrote. An undo reverts only the fields that still have that
@@ -33,7 +33,7 @@ use store_rows::StoreRowId;
 const MAX_SLOTS_PER_UNDO: u16 = 256;
 
 /// Returns the expiry that marks an item as missing from a file of the whole catalog: the earliest that is valid with
-/// its `available_from_ms`, or the start of 1970. An import that gives the item a title removes it (decision 0086).
+/// its `available_from_ms`, or the start of 1970. An import that gives the item a title removes it.
 pub fn left_catalog_expiry_ms(available_from_ms: Option<i64>) -> i64 {
     available_from_ms.map_or(0, |from_ms| from_ms.saturating_add(1))
 }

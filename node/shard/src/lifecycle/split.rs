@@ -1,4 +1,4 @@
-//! The part of both state machines that splits a shard (decision 0059): the phases of a parent and of a child, and the
+//! The part of both state machines that splits a shard: the phases of a parent and of a child, and the
 //! reading and storing of the records that go from one to the other.
 
 use crate::layout::key::{self, RecordKind, SHARD_WIDE};

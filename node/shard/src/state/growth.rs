@@ -1,4 +1,4 @@
-//! Measures what records and commands add to a collection's stored bytes (decision 0141).
+//! Measures what records and commands add to a collection's stored bytes.
 
 use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{EventRecord, decode};

@@ -1,4 +1,4 @@
-//! Bounds the events that browsers can store for one user (decision 0112).
+//! Bounds the events that browsers can store for one user.
 //!
 //! Beyond the quota, old events give way to new ones, so that a loyal visitor's lists stay fresh. Events that a backend
 //! reported neither count nor are evicted. Replicas must agree on the limits, so changing one needs a new format.

@@ -1,4 +1,4 @@
-//! Stores the refunds that arrive before their order (decision 0111).
+//! Stores the refunds that arrive before their order.
 
 use crate::ApplyEffects;
 use crate::layout::key::RecordKind;

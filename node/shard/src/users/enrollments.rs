@@ -1,4 +1,4 @@
-//! Stores the arm of each user in each experiment (decision 0076).
+//! Stores the arm of each user in each experiment.
 //!
 //! An enrollment does not make its user *known*, so it changes nothing about the user's lists.
 

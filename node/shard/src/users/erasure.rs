@@ -1,5 +1,5 @@
-//! Erases users, and stores the *erasure marks* (tombstones) that keep erased data from coming back (decisions 0032 and
-//! 0054).
+//! Erases users, and stores the *erasure marks* (tombstones) that keep erased data from coming back.
+//! See `docs/design/storage.md#deletions`.
 //!
 //! A mark is stored under a keyed hash of the id, in the id's slot. A mark that was imported from another cluster has
 //! that cluster's key, and its slot is unknown without the id, so every user shard stores all imported marks.

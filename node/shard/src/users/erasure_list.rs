@@ -1,5 +1,4 @@
-//! Reads a user shard's part of the erasure list, and keeps a restore from undoing erasures and opt-outs (decision
-//! 0068).
+//! Reads a user shard's part of the erasure list, and keeps a restore from undoing erasures and opt-outs.
 //!
 //! A restore first stores the list in the empty shard: erasures as marks, and opt-outs as user records without data.
 //! The leader then removes the records of erased users from each chunk before it proposes it, so they reach no log.

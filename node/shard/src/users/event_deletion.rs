@@ -1,4 +1,4 @@
-//! Deletes chosen events of a user, and rejects their repetitions (decision 0111).
+//! Deletes chosen events of a user, and rejects their repetitions.
 //!
 //! A stored event is its own record of deduplication, so a deleted one leaves a mark in its place. The marks are in the
 //! user's record, which an append reads anyway, and which an alias keeps after a merge.

@@ -1,4 +1,4 @@
-//! Adds impressions to the packed record of their list, and removes them from it (decision 0165).
+//! Adds impressions to the packed record of their list, and removes them from it.
 
 use crate::layout::record::{BrowserUsage, EventRecord, decode};
 use crate::state::view::{StateView, Transaction};

@@ -1,4 +1,4 @@
-//! The state transitions of the merge protocol (decision 0054).
+//! The state transitions of the merge protocol. See `docs/design/feedback-and-orders.md#merges`.
 //!
 //! A merge first *freezes* the visitor, which stops all writes to it. The visitor then either becomes an alias of the
 //! account or, if the merge is aborted, an ordinary user again. An account lists every visitor that it has accepted. An

@@ -1,4 +1,4 @@
-//! Replaces or removes the event of an order line when the line's next state arrives (decision 0153).
+//! Replaces or removes the event of an order line when the line's next state arrives.
 
 use crate::layout::record::{EventRecord, decode};
 use crate::state::view::{StateView, Transaction};

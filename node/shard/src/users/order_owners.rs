@@ -1,4 +1,4 @@
-//! Stores a shard's part of the directory of orders, and reads what its users have of an order (decision 0175).
+//! Stores a shard's part of the directory of orders, and reads what its users have of an order.
 //!
 //! The key of a hint ends with `[order key u64 BE][holder's slot u16 BE][holder's hash u64 BE]`.
 

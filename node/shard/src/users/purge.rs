@@ -1,4 +1,4 @@
-//! A user shard's part of purges (decision 0066): the number of the latest purge, whether the next one has anything to
+//! A user shard's part of purges: the number of the latest purge, whether the next one has anything to
 //! remove, the receipts of erasures, and the events that a leader keeps out of the log.
 
 use crate::layout::event_view::{AppendView, UserCommandView};
@@ -115,7 +115,7 @@ pub fn record_removal(tx: &mut Transaction<'_>, may_remove_data: bool, outcome: 
 }
 
 /// Returns true if the command may remove data, but only for its age. Nobody has asked for that, so not every purge
-/// rewrites the store for it (decision 0167).
+/// rewrites the store for it.
 pub fn only_expires_data(command: &UserCommandView<'_>) -> bool {
     let UserCommandView::Owned(owned) = command else { return false };
     match owned {

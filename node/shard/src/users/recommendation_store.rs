@@ -1,4 +1,4 @@
-//! Stores the latest recommendations served to each user, numbered in order of arrival (decision 0049).
+//! Stores the latest recommendations served to each user, numbered in order of arrival.
 //!
 //! No write here reports its user as changed, so cached histories and queries stay valid.
 

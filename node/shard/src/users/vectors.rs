@@ -1,4 +1,4 @@
-//! Stores the vectors that were imported for users, one record for each user and vector set (decision 0131).
+//! Stores the vectors that were imported for users, one record for each user and vector set.
 //!
 //! Nobody can tell from a vector which data it was computed from. An id that was ever erased therefore gets none, unless
 //! an import has explicitly restored the user.

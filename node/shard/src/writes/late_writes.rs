@@ -1,5 +1,4 @@
-//! Rejects a write that has waited, on a paused node or for a leader, while a newer write changed one of its ids
-//! (decision 0111).
+//! Rejects a write that has waited, on a paused node or for a leader, while a newer write changed one of its ids.
 //!
 //! Each slot has one small record with the times of its latest writes. It holds no ids, so it outlasts erasures and
 //! deletions, and it moves with its slot in a split. All replicas must use the same constants.

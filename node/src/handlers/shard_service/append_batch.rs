@@ -1,4 +1,4 @@
-//! Handles the appends that a busy gateway sends in one call (decision 0117).
+//! Handles the appends that a busy gateway sends in one call.
 
 use super::{AppendRequest, ShardService};
 use docent_proto::internal::shard::{MAX_BATCHED_APPENDS, ShardResponse};

@@ -12,7 +12,7 @@ use docent_types::{CollectionId, Result, ShardId};
 use std::sync::Arc;
 
 /// The most work that a search may do on the serving thread, measured as passes × items × query bytes. The query's size
-/// stands in for its dimensions. This allows 65,000 items of 64 dimensions, or about 0.3 ms (decision 0044).
+/// stands in for its dimensions. This allows 65,000 items of 64 dimensions, or about 0.3 ms.
 const MAX_INLINE_WORK: usize = 1 << 24;
 /// The work per item that is assumed for even the shortest query, because it may still scan all items.
 const MIN_WORK_PER_ITEM: usize = 128;

@@ -1,4 +1,4 @@
-//! Decides when the new replica of a cancelled move can be deleted (rule 5 of decision 0010).
+//! Decides when the new replica of a cancelled move can be deleted.
 //!
 //! A leader that has not seen the cancellation may still promote the replica. If the replica is gone by then, a group
 //! of two can never leave joint consensus. So the replica stays until its group has removed it.

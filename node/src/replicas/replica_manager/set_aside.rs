@@ -1,4 +1,4 @@
-//! Keeps the files of a deleted replica for a while (decision 0109).
+//! Keeps the files of a deleted replica for a while.
 //!
 //! Such a replica is closed and has no tombstone yet. Its log and its vote are intact, so it can safely be opened again
 //! if a recovery of the coordinators returns to metadata that assigns it.

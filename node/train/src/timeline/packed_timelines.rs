@@ -1,4 +1,4 @@
-//! Keeps timelines delta-encoded, and in a scratch file if they are large (decision 0190). They are needed for a whole
+//! Keeps timelines delta-encoded, and in a scratch file if they are large. They are needed for a whole
 //! job, but are read only in a few passes.
 
 use super::UserTimeline;

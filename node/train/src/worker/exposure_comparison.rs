@@ -1,6 +1,6 @@
 //! Measures how many held-out likes came from lists, and compares the new model with a baseline on those lists.
 //!
-//! Both order the items that a user was shown, so neither gains from predicting what was shown (decision 0102).
+//! Both order the items that a user was shown, so neither gains from predicting what was shown.
 use super::live_comparison::{ItemHash, anonymous_history, item_hash, reduce_sums, sample_by_goal};
 use super::{evaluation::EvaluationInput, item_numbering::ItemNumbering, session::TrainingSession};
 use crate::{

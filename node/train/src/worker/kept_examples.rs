@@ -1,4 +1,4 @@
-//! Holds the ranker's examples after their job has ended, so that they can be exported (decision 0132).
+//! Holds the ranker's examples after their job has ended, so that they can be exported.
 //!
 //! They are personal data. They therefore stay on the worker that read their users, and end with the next purge.
 

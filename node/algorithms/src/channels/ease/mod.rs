@@ -1,4 +1,5 @@
-//! The EASE channel, which scores the candidates of the other channels in a small catalog (decision 0187).
+//! The EASE channel, which scores the candidates of the other channels in a small catalog.
+//! See `node/algorithms/README.md#why-the-channels-work-this-way`.
 //!
 //! `docent_model::ease` has the formula. The whole model is the channel's section of the global part.
 

@@ -1,4 +1,4 @@
-//! The fresh channel, which proposes recently published items that have hardly any likes (decision 0104).
+//! The fresh channel, which proposes recently published items that have hardly any likes.
 //!
 //! Its section of the global part holds the weights of the term `freshness`, and the calibration of all terms.
 

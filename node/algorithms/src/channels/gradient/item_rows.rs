@@ -12,7 +12,7 @@ use docent_train::shuffle::ItemSide;
 use std::ops::Range;
 
 /// The Adagrad accumulator with which a trained row continues, for each positive that it was trained on. Parts do not
-/// store the accumulators, and with one of 0 the first step would overwrite the row (decision 0119).
+/// store the accumulators, and with one of 0 the first step would overwrite the row.
 const SQUARED_GRADIENTS_PER_POSITIVE: f32 = 4_000.0;
 
 /// Returns the ascending indexes of the `limit` items with the most positives. Ties go to the lower index, so owners

@@ -53,7 +53,7 @@ use docent_types::training::{
 use std::sync::Arc;
 
 docent_types::settings! {
-    /// Defaults were chosen on held-out training data (decision 0018).
+    /// Defaults were chosen on held-out training data.
     struct SoftmaxOptions {
         /// Approximate number of positives per step, across all nodes
         batch: u32 = integer(64, 1 << 24), Fixed("65536");

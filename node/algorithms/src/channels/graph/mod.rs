@@ -44,7 +44,7 @@ use std::sync::Arc;
 use worker::{COUNT_ROUNDS, NeighbourWorker, PairCounting, RecountedItems};
 
 docent_types::settings! {
-    /// Defaults were chosen on held-out training data of six data sets (decision 0039).
+    /// Defaults were chosen on held-out training data of six data sets.
     struct GraphOptions {
         /// Down-weights active users: each counts with their number of likes to the minus this power
         user_exponent: f32 = number(0.0, 2.0), Fixed("0.3");

@@ -1,4 +1,5 @@
-//! Derives the default iALS hyperparameters from the size of the dataset. Decision 0039 explains the formulas.
+//! Derives the default iALS hyperparameters from the size of the dataset. The formulas were chosen on held-out training
+//! data. They suit the blend, and iALS alone can need more regularization.
 
 use docent_types::training::DatasetSize;
 

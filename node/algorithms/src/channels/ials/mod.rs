@@ -49,8 +49,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 docent_types::settings! {
-    /// Weighting by popularity was better on three of four datasets (decision 0017), and 16-bit rows were no worse on
-    /// any (decision 0028).
+    /// Weighting by popularity was better on three of four datasets, and 16-bit rows were no worse on any.
     struct IalsOptions {
         /// Weight of an unobserved user-item pair in the loss (alpha0 in iALS)
         unobserved_weight: f32 = positive(1.0), FromData("15 times the share of all pairs that are positives", data_defaults::unobserved_weight);
@@ -228,7 +227,7 @@ impl VectorAlgorithm for IalsAlgorithm {
     }
 
     /// iALS starts with a non-zero weight. It helps on nearly all datasets, but small ones have too few users to show
-    /// that significantly (decision 0039).
+    /// that significantly.
     fn blend_channel(&self, _: &AlgorithmSettings) -> docent_types::Result<BlendChannel> {
         Ok(BlendChannel {
             scale: ScoreTransform::Logarithm,

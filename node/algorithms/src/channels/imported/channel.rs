@@ -1,4 +1,4 @@
-//! Imported vectors as an optional channel of a composite model (decision 0131).
+//! Imported vectors as an optional channel of a composite model.
 //!
 //! Its item sections are copies of the imported version's parts, so they also list items without likes. Scores are
 //! standardized for each user, because the ranker is fitted on vectors from histories and also serves imported ones,

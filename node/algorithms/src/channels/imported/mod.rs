@@ -1,4 +1,4 @@
-//! Item vectors that were trained elsewhere (decision 0131).
+//! Item vectors that were trained elsewhere. See `node/algorithms/README.md#why-imports-are-jobs`.
 //!
 //! The job has one run. Each owner reads the whole upload, and keeps the rows of its own items in scratch files. It then
 //! loads one virtual worker's rows at a time: to sum their moments, for the evaluation, and to publish them. Nothing is

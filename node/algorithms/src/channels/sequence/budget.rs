@@ -10,7 +10,7 @@ use docent_types::training::{DatasetSize, integer};
 use std::collections::BTreeMap;
 
 docent_types::settings! {
-    /// Decisions 0070 and 0119 have the measurements.
+    /// `node/algorithms/README.md#why-the-channels-work-this-way` says how long the sequence channel trains, and why.
     pub(crate) struct SequenceBudget {
         /// Estimated CPU seconds that a job may spend on its sequence model, on all nodes together; 0 turns it off
         sequence_budget: u32 = integer(0, 10_000_000), FromData("200, and more above 5 million positives", default_budget);

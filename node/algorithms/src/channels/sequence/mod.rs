@@ -1,4 +1,5 @@
-//! A learned sequence model, which predicts the next item from the order of a user's events (decision 0070).
+//! A learned sequence model, which predicts the next item from the order of a user's events.
+//! See `node/algorithms/README.md#why-the-channels-work-this-way`.
 //!
 //! `docent_model::sequence` defines the mathematics, and the parameter server of [`super::gradient`] trains it.
 mod budget;

@@ -1,4 +1,4 @@
-//! How a composite model trains its sequence channel (decision 0119).
+//! How a composite model trains its sequence channel.
 //!
 //! The channel takes none of the sequence algorithm's settings from the job, where their keys mean other things.
 

@@ -30,7 +30,7 @@ docent_types::settings! {
 }
 
 docent_types::settings! {
-    /// Two epochs match a training from scratch when a tenth of the data is new (decision 0025).
+    /// Two epochs match a training from scratch when a tenth of the data is new.
     pub(crate) struct ContinuedVectorOptions {
         /// Epochs for which the refit continues from the evaluated ials vectors, at most `epochs`. With 0, and with
         /// another vector model, it trains from scratch

@@ -1,4 +1,4 @@
-//! The search of the vectors beyond the head, for catalogs whose head misses many nearest items (decision 0116).
+//! The search of the vectors beyond the head, for catalogs whose head misses many nearest items.
 //!
 //! The tail's candidates form a list of their own, so they never displace those of the head. Training does without
 //! them, because the clusters of an index depend on the sharding and a model's bytes must not.

@@ -1,4 +1,5 @@
-//! The score of similar items where a job could fit it to what people compare in a visit (decision 0183).
+//! The score of similar items where a job could fit it to what people compare in a visit.
+//! See `docs/design/models.md#similar-items`.
 
 use super::{FALLBACK_CONTENT_WEIGHT, LOGIT_SCALE, SimilarityScore};
 use docent_model::arithmetic::dot;

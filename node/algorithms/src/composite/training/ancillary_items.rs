@@ -1,4 +1,4 @@
-//! Finds the items that accompany orders regardless of their contents, such as postage (decision 0107).
+//! Finds the items that accompany orders regardless of their contents, such as postage.
 //!
 //! Such an item is in far more orders than any product: in the whole shop, in a group of customers, or among its own
 //! buyers. Hiding a best seller is the worse mistake, so an item stays if there is a sign that customers choose it: they

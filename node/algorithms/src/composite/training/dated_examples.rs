@@ -1,4 +1,5 @@
-//! Divides a replay point's candidates between the fit of the ranker and that of freshness (decision 0104).
+//! Divides a replay point's candidates between the fit of the ranker and that of freshness.
+//! See `docs/design/models.md#terms-beside-the-ranker`.
 
 use super::owners::ScoredCandidates;
 use crate::channels::fresh::MAX_AGE_DAYS;

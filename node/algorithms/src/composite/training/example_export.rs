@@ -1,4 +1,4 @@
-//! Stores a user worker's examples in pages with their users and items, and reads them for an export (decision 0132).
+//! Stores a user worker's examples in pages with their users and items, and reads them for an export.
 
 use super::dated_examples::FRESHNESS_FEATURES;
 use super::owners::RemoteOwners;

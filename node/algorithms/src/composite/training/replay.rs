@@ -5,7 +5,7 @@
 //! channels were not trained on either ground truth.
 //!
 //! A like that was chosen from a shown list says nothing against the items outside of that list. The point before such a
-//! like is therefore only reported, and the ranker learns from the list instead (decision 0102).
+//! like is therefore only reported, and the ranker learns from the list instead.
 //!
 //! The user's liked items are always candidates, even those that serving would hide. A candidate's score does not
 //! depend on the others, so one ranker serves lists both with and without them.

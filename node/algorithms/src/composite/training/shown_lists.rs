@@ -1,4 +1,5 @@
-//! Samples the shown lists from which the ranker learns, and finds their clicks in a user's timeline (decision 0102).
+//! Samples the shown lists from which the ranker learns, and finds their clicks in a user's timeline.
+//! See `docs/design/models.md#shown-lists-and-the-goal`.
 
 use super::timeline::{TimelineView, UserEvents};
 use docent_placement::hash::fingerprint;

@@ -1,4 +1,4 @@
-//! Keeps the features of the ranker's examples in scratch files while the ranker is fitted (decision 0120).
+//! Keeps the features of the ranker's examples in scratch files while the ranker is fitted.
 //!
 //! The ranker worker holds the examples of all workers, and they would be the largest allocation of a small job. The
 //! fit reads one example at a time.

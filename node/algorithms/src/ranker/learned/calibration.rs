@@ -1,4 +1,4 @@
-//! Limits the model terms that make held-out lists worse (decision 0137).
+//! Limits the model terms that make held-out lists worse.
 //!
 //! A sample of the replay is scored under several calibrations, through the scoring plan and the page rules. The penalty
 //! for unliked items is chosen first, because it can repair `cold_start` without taking their chance from new items.

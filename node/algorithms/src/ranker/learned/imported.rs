@@ -1,4 +1,5 @@
-//! Ranks with trees that were trained elsewhere, and compares them with the built-in ranker (decision 0132).
+//! Ranks with trees that were trained elsewhere, and compares them with the built-in ranker.
+//! See `node/algorithms/README.md#why-imports-are-jobs`.
 
 use super::calibration::calibrate_terms;
 use super::report;

@@ -1,4 +1,4 @@
-//! The learned ranker: a linear model, plus boosted trees if they help (decision 0047).
+//! The learned ranker: a linear model, plus boosted trees if they help.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Verifies an erasure list, and stores it in the shards of a restore (decision 0068).
+//! Verifies an erasure list, and stores it in the shards of a restore.
 
 use super::BackupHandlers;
 use docent_api::operations::Operation;

@@ -1,5 +1,5 @@
 //! Streams the encrypted models, experiments and API keys for a backup, restores them, and records the outcomes of
-//! backups (decision 0089).
+//! backups.
 
 use super::BackupHandlers;
 use docent_api::operations::Operation;

@@ -1,4 +1,4 @@
-//! Exports the examples on which a job fitted its ranker, one page for each call (decision 0132).
+//! Exports the examples on which a job fitted its ranker, one page for each call.
 
 use super::ExportHandlers;
 use docent_api::operations::Operation;

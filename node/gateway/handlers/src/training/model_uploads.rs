@@ -1,4 +1,4 @@
-//! Receives item vectors and rankers in chunks, and queues the jobs that import them (decision 0131).
+//! Receives item vectors and rankers in chunks, and queues the jobs that import them.
 //!
 //! A chunk is stored on two nodes before the cluster metadata records it, so any gateway can continue an upload.
 

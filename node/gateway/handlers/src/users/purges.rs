@@ -1,4 +1,4 @@
-//! Starts and reports purges, and reads the receipts of erasures (decision 0066).
+//! Starts and reports purges, and reads the receipts of erasures.
 
 use super::UserHandlers;
 use crate::purge_status::purge_status;

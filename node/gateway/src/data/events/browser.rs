@@ -1,4 +1,4 @@
-//! Ingests the events that a browser sends with a publishable key or a user token (decision 0067).
+//! Ingests the events that a browser sends with a publishable key or a user token.
 //!
 //! The response depends on the request, the schema and the health of the cluster, but never on what is stored. It must
 //! not tell a stranger whether a user exists, has opted out, was erased or was merged.

@@ -1,4 +1,4 @@
-//! Gives an event whose user id stands for no single person to a guest (decision 0181).
+//! Gives an event whose user id stands for no single person to a guest.
 
 use super::{DEFAULT_EVENT_TYPE, EventConverter, EventInput};
 use crate::data::warnings::{EventWarning, MAX_WARNINGS};

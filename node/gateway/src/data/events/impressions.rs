@@ -1,4 +1,4 @@
-//! Ingests the seen items of lists (decision 0165).
+//! Ingests the seen items of lists.
 //!
 //! Each item becomes an event with a derived id, and so passes the same checks as any other event. Just before they are
 //! written, the events of one list are packed into one. So are those that come back from an export.

@@ -1,4 +1,4 @@
-//! Gives each order of a batch one owner before its events are written (decision 0175).
+//! Gives each order of a batch one owner before its events are written.
 //!
 //! The gateway asks the directory who has the orders, and reads the copies of other users. It copies what must move,
 //! removes the originals, and only then writes the batch. No step leaves a state of its own: after a crash both users

@@ -1,7 +1,7 @@
 //! Merges the visitor who has placed an order into its customer, so that the visitor's clicks get the credit.
 //!
 //! A merge cannot be undone, and orders are read again and again. It is therefore made only where nothing speaks
-//! against it, and an order that changes nothing costs reads but no write (decision 0176).
+//! against it, and an order that changes nothing costs reads but no write.
 
 use super::{EventIngester, EventInput, EventResult, IngestOutcome, failed_result};
 use crate::data::merge::ClusterUserShards;

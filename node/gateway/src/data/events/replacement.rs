@@ -1,4 +1,4 @@
-//! Tells a shard which differences make an event replace the stored one with its id (decision 0176).
+//! Tells a shard which differences make an event replace the stored one with its id.
 
 use super::{EventIngester, IngestMode, IngestParams};
 use docent_types::context::UNDATED_KEY;

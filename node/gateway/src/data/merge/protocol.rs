@@ -1,4 +1,5 @@
-//! Sends the steps of merges and erasures in order, and forwards writes from an alias to its account (decision 0054).
+//! Sends the steps of merges and erasures in order, and forwards writes from an alias to its account.
+//! See `docs/design/feedback-and-orders.md#merges`.
 //!
 //! This module holds no state. All progress is in the shards, so any caller can continue what another one began: the
 //! client's gateway, a write that finds its user in the middle of a merge, a snapshot, or the shard's leader after a

@@ -1,4 +1,4 @@
-//! Sends the small appends of a busy gateway in rounds, with one call to each shard in a round (decision 0117).
+//! Sends the small appends of a busy gateway in rounds, with one call to each shard in a round.
 //!
 //! Replication costs about the same for one event as for dozens. The appends of one call are replicated and applied
 //! together, and the calls of one round share wake-ups, network writes and syncs. Each append remains a log entry of

@@ -1,4 +1,5 @@
-//! Ranks a search engine's hits by both the engine's scores and the user's taste (decision 0130).
+//! Ranks a search engine's hits by both the engine's scores and the user's taste.
+//! See `docs/design/serving.md#personal-search`.
 //!
 //! The combined scores become the query's only channel, so boosts, pins, caps and cursors work as in any other list.
 

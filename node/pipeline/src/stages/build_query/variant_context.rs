@@ -1,4 +1,4 @@
-//! Collects what the variants in a list should fit: the page, the cart and the user's purchases (decision 0185).
+//! Collects what the variants in a list should fit: the page, the cart and the user's purchases.
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;

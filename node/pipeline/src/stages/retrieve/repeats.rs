@@ -1,4 +1,4 @@
-//! Limits the earlier purchases on a page of recommendations (decision 0107).
+//! Limits the earlier purchases on a page of recommendations.
 //!
 //! A regular customer is more likely to buy those again than anything new, so without a limit their recommendations
 //! would be a copy of their list to buy again.

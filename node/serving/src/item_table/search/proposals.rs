@@ -1,4 +1,4 @@
-//! Proposes well-clicked and little-shown items, which the model scores beside its own candidates (decision 0100).
+//! Proposes well-clicked and little-shown items, which the model scores beside its own candidates.
 
 use super::TableSearch;
 use crate::click_rates::{EXPOSURE_LEVELS, ItemGroup, ProposalIndex, UserExposure};

@@ -93,7 +93,7 @@ impl TableSearch {
     }
 }
 
-/// A decoded [`FormulaSearch`]. It reads the values afresh for each search, and only for candidates (decision 0129).
+/// A decoded [`FormulaSearch`]. It reads the values afresh for each search, and only for candidates.
 pub(super) struct FormulaEvaluator {
     formula: BoostFormula,
     reads_popularity: bool,

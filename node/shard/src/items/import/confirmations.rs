@@ -1,4 +1,4 @@
-//! Records which later writes have *confirmed* a value or an item, by stating it again (decision 0111).
+//! Records which later writes have *confirmed* a value or an item, by stating it again.
 //!
 //! An undo hands a confirmed value over to the first import that confirmed it, as if that import had written it. A
 //! confirmation is not an entry of the undo log, so a daily feed that changes nothing displaces no entry.

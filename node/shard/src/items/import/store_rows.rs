@@ -1,4 +1,4 @@
-//! The attributes of items in each store (decision 0126).
+//! The attributes of items in each store.
 //!
 //! Each pair of an item and a store has a record of its own, so a write costs the same however many stores list the
 //! item. The record also holds the row's undo log, which treats the row as an item that has only attributes.

@@ -1,4 +1,4 @@
-//! Removes the stubs that only the events of an undone import had created (decision 0111).
+//! Removes the stubs that only the events of an undone import had created.
 
 use super::has_no_metadata;
 use crate::ApplyEffects;

@@ -1,5 +1,5 @@
-//! Compares personal lists, the items that are bought together, and a new visitor's list with recent best sellers
-//! (decision 0182). It runs on the ranker worker, and nothing is fitted on its results.
+//! Compares personal lists, the items that are bought together, and a new visitor's list with recent best sellers. It
+//! runs on the ranker worker, and nothing is fitted on its results.
 
 use super::{CompositeWorker, too_early};
 use crate::channels::CompositeQuery;

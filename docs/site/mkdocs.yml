@@ -5,7 +5,6 @@ docs_dir: ..
 # This folder, with its node_modules, is inside docs/ but holds no pages.
 exclude_docs: |
   /site/
-  /decisions/
 site_dir: ../../target/site
 hooks: [hooks.py]
 

@@ -37,7 +37,7 @@ fn the_paths_that_documents_name_exist() {
 
 /// Counts the words of the Markdown files at or below `path` as `wc -w` does, including those in code blocks.
 fn count_words(path: &Path) -> usize {
-    if path.ends_with("decisions") || path.ends_with("node_modules") {
+    if path.ends_with("node_modules") {
         0
     } else if path.is_dir() {
         std::fs::read_dir(path).unwrap().map(|entry| count_words(&entry.unwrap().path())).sum()

@@ -59,6 +59,7 @@ use docent_algorithms::presets::ALGORITHMS;
 use docent_gateway::audit::AuditWriter;
 use docent_gateway::data::deferred_writes;
 use docent_gateway::data::recommendation_store::RecommendationStore;
+use docent_gateway::data::retention::RetentionCheck;
 use docent_gateway::{Gateway, GatewaySettings, QueryServer};
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
@@ -850,7 +851,7 @@ impl NodeDependencies {
         let heartbeats = sender.send_heartbeats(staged, deleted_replicas, shared.cluster_metadata.clone());
         self.supervisor.spawn_cancellable("heartbeat", OnExit::Fatal, heartbeats);
         let gateway = gateway.clone();
-        let clock_check = async move { gateway.follow_majority_clock().await };
+        let clock_check = async move { RetentionCheck::new(&gateway).follow_majority_clock().await };
         self.supervisor.spawn_cancellable("clock check", OnExit::Fatal, clock_check);
     }
 

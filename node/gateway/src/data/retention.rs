@@ -4,6 +4,7 @@
 use crate::gateway::Gateway;
 use crate::gateway::metadata::unexpected_coordinator_response;
 use crate::routing::concurrent::join_all;
+use crate::state::majority_clock::ClockComparison;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
@@ -18,6 +19,8 @@ use std::time::Duration;
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// An erasure does not need the coordinators, so it waits for their time only briefly.
 const ERASURE_CHECK_TIMEOUT: Duration = Duration::from_millis(100);
+/// The interval at which the node looks for a jump of its clock.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before the time is requested again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -76,8 +79,23 @@ impl<'a> RetentionCheck<'a> {
         })
     }
 
+    /// Keeps comparing this node's clock with those of the others, for [`Gateway::event_time_ms`]. It never returns.
+    pub fn follow_majority_clock(self) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            loop {
+                if let Some(own) = self.gateway.clock_reading_to_compare() {
+                    match self.majority_time_ms(own.wall_ms).await {
+                        Ok(majority_ms) => self.gateway.record_clock_comparison(ClockComparison { own, majority_ms }),
+                        Err(error) => tracing::debug!(%error, "could not compare this node's clock with the others"),
+                    }
+                }
+                tokio::time::sleep(CLOCK_CHECK_INTERVAL).await; // A jump of the clock causes no event.
+            }
+        })
+    }
+
     /// Returns `own_ms` if the leading coordinator agrees with it, and otherwise the time of a majority of the nodes.
-    pub(crate) async fn majority_time_ms(self, own_ms: i64) -> Result<i64> {
+    async fn majority_time_ms(self, own_ms: i64) -> Result<i64> {
         let status = self.read_coordinator_status(Deadline::after(CONFIRMATION_TIMEOUT)).await?;
         if status.latest_ms.unwrap_or(status.now_ms).abs_diff(own_ms) <= MAX_CLOCK_SKEW_MS {
             return Ok(own_ms);

@@ -3,7 +3,6 @@
 
 use super::Gateway;
 use super::admission::slot_wait;
-use crate::data::retention::RetentionCheck;
 use crate::identity::principal::Principal;
 use crate::state::majority_clock::{ClockComparison, ClockReading};
 use docent_api::operations::{AccessKind, AuditCategory, Operation};
@@ -13,8 +12,6 @@ use std::time::Duration;
 
 /// The interval at which the node notes that it is running.
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
-/// The interval at which the node looks for a jump of its clock.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A change of the cluster's configuration is rejected if it may have waited longer than this.
 const MAX_ADMINISTRATION_DELAY_MS: i64 = 3_000;
 
@@ -33,19 +30,15 @@ impl Gateway {
         }
     }
 
-    /// Keeps comparing this node's clock with those of the others, for [`Self::event_time_ms`]. It never returns.
-    pub async fn follow_majority_clock(&self) -> Result<()> {
-        loop {
-            let previous = *self.inner.clock_comparison.lock();
-            let own = self.read_clocks();
-            if previous.is_none_or(|previous| previous.is_outdated(own)) {
-                match RetentionCheck::new(self).majority_time_ms(own.wall_ms).await {
-                    Ok(majority_ms) => *self.inner.clock_comparison.lock() = Some(ClockComparison { own, majority_ms }),
-                    Err(error) => tracing::debug!(%error, "could not compare this node's clock with the others"),
-                }
-            }
-            tokio::time::sleep(CLOCK_CHECK_INTERVAL).await; // A jump of the clock causes no event.
-        }
+    /// Returns a reading of this node's clocks if it is time to compare them with those of the other nodes.
+    pub(crate) fn clock_reading_to_compare(&self) -> Option<ClockReading> {
+        let previous = *self.inner.clock_comparison.lock();
+        let own = self.read_clocks();
+        previous.is_none_or(|previous| previous.is_outdated(own)).then_some(own)
+    }
+
+    pub(crate) fn record_clock_comparison(&self, comparison: ClockComparison) {
+        *self.inner.clock_comparison.lock() = Some(comparison);
     }
 
     fn read_clocks(&self) -> ClockReading {

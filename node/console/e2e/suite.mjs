@@ -1,6 +1,10 @@
 // What the suites share: their start and end, and steps that build on each other.
 
 import { after, before, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+/** Playwright sets no limit on a script that it evaluates in a page, so a step has one of its own. */
+const STEP_TIMEOUT_MS = 600_000;
 
 /** Whether a step of the running suite has failed. Suites run one after the other. */
 let hasFailed = false;
@@ -29,7 +33,7 @@ export function stepsIn(currentTab) {
         return;
       }
       try {
-        await action();
+        await Promise.race([action(), failAfterTimeout()]);
       } catch (error) {
         hasFailed = true;
         console.log(await currentTab().describeState());
@@ -38,4 +42,9 @@ export function stepsIn(currentTab) {
       currentTab().assertNoProblems();
     });
   };
+}
+
+async function failAfterTimeout() {
+  await sleep(STEP_TIMEOUT_MS, undefined, { ref: false });
+  throw new Error(`the step has not finished after ${STEP_TIMEOUT_MS / 1000} s`);
 }

@@ -436,8 +436,9 @@ fn the_guide_imports_updates_and_undoes() {
 #[test]
 fn public_dataset_formats_and_problem_files_are_imported_correctly() {
     let document = std::fs::read_to_string(workspace_root().join(DOCUMENT)).unwrap();
-    let documented = document.split("`docent import dataset ").skip(1).filter_map(|rest| rest.split_once(" DIR`"));
-    let mut documented: Vec<&str> = documented.map(|(name, _)| name).filter(|name| *name != "NAME").collect();
+    let (_, section) = document.split_once("## Public datasets").unwrap();
+    let rows = section.lines().take_while(|line| !line.starts_with('#'));
+    let mut documented: Vec<&str> = rows.filter_map(|row| row.strip_suffix("` |")?.rsplit('`').next()).collect();
     documented.sort_unstable();
     let tested: Vec<&str> =
         DATASET_CASES.iter().filter(|case| case.commands.is_empty()).map(|case| case.name).collect();

@@ -147,7 +147,7 @@ pub enum ErasureListPart {
     /// A sealed page.
     Page(Vec<u8>),
     /// The header, which follows the last page and proves that the list is complete.
-    Header(ErasureListHeader),
+    Header(Box<ErasureListHeader>),
 }
 
 /// Reads the pages of a list in order, and checks them against its header.

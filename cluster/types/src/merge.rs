@@ -36,7 +36,7 @@ pub enum MergeStep {
     AcceptVisitor {
         /// The visitor's profile, read after its writes were stopped. With `None`, the step only returns an earlier
         /// decision, and rejects the merge if there is none.
-        profile: Option<User>,
+        profile: Option<Box<User>>,
         /// The visitor's arms. The account inherits those of the experiments in which it has none.
         enrollments: Vec<Enrollment>,
         /// Whether an account that keeps its arm takes the visitor's time of enrollment, if that is earlier. It is

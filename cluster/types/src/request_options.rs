@@ -24,7 +24,7 @@ use std::fmt;
 /// [`OptionScope`]. Only code that needs a struct field for each option calls this macro. All other code loops over
 /// [`REQUEST_OPTIONS`].
 ///
-/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince34::<22>"`.
+/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince36::<22>"`.
 #[macro_export]
 macro_rules! with_request_options {
     ($generate:ident $(, $($arguments:tt)+)?) => {

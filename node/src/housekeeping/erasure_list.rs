@@ -218,7 +218,7 @@ impl ErasureListTask {
                         writer = Some(self.on_disk(move || open.write_page(&page).map(|()| open)).await?);
                     }
                 }
-                Some(ErasureListPart::Header(header)) => break header,
+                Some(ErasureListPart::Header(header)) => break *header,
                 None => return Err(internal_error("the erasure list ended without its header")),
             }
         };

@@ -183,7 +183,7 @@ fn a_merged_account_keeps_its_arm_and_counts_from_the_earlier_enrollment() {
             enrolled_ms: START_MS + offset_ms,
             earlier_outcome: Default::default(),
         }];
-        let step = MergeStep::AcceptVisitor { profile, enrollments, backdates_enrollments };
+        let step = MergeStep::AcceptVisitor { profile: profile.map(Box::new), enrollments, backdates_enrollments };
         commands.push(UserCommand::Merge { link, step });
         assert_eq!(count(&apply(&commands))[ROW].total_revenue.total(), expected);
     }
@@ -243,7 +243,11 @@ fn simulate_logins(seed: usize) -> InMemoryView {
             let link = MergeLink { visitor: first_id, account: account.id.clone(), merge_id: number };
             run(&mut state, UserCommand::Merge { link: link.clone(), step: MergeStep::Freeze });
             let profile = user_shard().user(&state, &link.visitor).unwrap();
-            let step = MergeStep::AcceptVisitor { profile, enrollments: vec![enrollment], backdates_enrollments: true };
+            let step = MergeStep::AcceptVisitor {
+                profile: profile.map(Box::new),
+                enrollments: vec![enrollment],
+                backdates_enrollments: true,
+            };
             run(&mut state, UserCommand::Merge { link, step });
         } else {
             account.id = first_id;

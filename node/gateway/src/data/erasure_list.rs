@@ -125,7 +125,7 @@ async fn next_part(
     let Some(mut builder) = builder else { return Ok(None) };
     match builder.next_page().await? {
         Some(page) => Ok(Some((ErasureListPart::Page(page), Some(builder)))),
-        None => Ok(Some((ErasureListPart::Header(builder.finish()?), None))),
+        None => Ok(Some((ErasureListPart::Header(Box::new(builder.finish()?)), None))),
     }
 }
 

@@ -190,7 +190,7 @@ mod tests {
         let as_visitor = MergeLink { visitor: person(), account: other.clone(), merge_id: 1 };
         let as_account = MergeLink { visitor: other, account: person(), merge_id: 1 };
         let accept = MergeStep::AcceptVisitor {
-            profile: before.records.user.clone(),
+            profile: before.records.user.clone().map(Box::new),
             enrollments: Vec::new(),
             backdates_enrollments: true,
         };

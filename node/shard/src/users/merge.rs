@@ -124,7 +124,7 @@ impl UserShard {
         let outcome = match step {
             MergeStep::Freeze => self.freeze_visitor(tx, link)?,
             MergeStep::AcceptVisitor { profile, enrollments, backdates_enrollments } => {
-                self.accept_visitor(tx, link, profile, enrollments, backdates_enrollments)?
+                self.accept_visitor(tx, link, profile.map(|profile| *profile), enrollments, backdates_enrollments)?
             }
             MergeStep::CopyEvents { after, events, next } => {
                 let outcome = self.copy_events(tx, log_index, link, after, &events, next)?;

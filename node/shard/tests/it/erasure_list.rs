@@ -47,7 +47,7 @@ impl TestShard {
         for step in [
             MergeStep::Freeze,
             MergeStep::AcceptVisitor {
-                profile: self.user(visitor),
+                profile: self.user(visitor).map(Box::new),
                 enrollments: Vec::new(),
                 backdates_enrollments: true,
             },

@@ -123,7 +123,11 @@ fn erased_users_and_aliases_are_not_listed() {
     let profile = user_shard().user(&state, &user_id(0)).unwrap();
     let steps = [
         MergeStep::Freeze,
-        MergeStep::AcceptVisitor { profile, enrollments: Vec::new(), backdates_enrollments: true },
+        MergeStep::AcceptVisitor {
+            profile: profile.map(Box::new),
+            enrollments: Vec::new(),
+            backdates_enrollments: true,
+        },
         MergeStep::Commit,
     ];
     let commands = steps.map(|step| UserCommand::Merge { link: link.clone(), step });

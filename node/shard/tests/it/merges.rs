@@ -31,7 +31,14 @@ fn user(state: &InMemoryView, user: u8) -> Option<User> {
 fn freeze_and_accept(state: &mut InMemoryView) -> UserOutcome {
     assert_eq!(step(state, MergeStep::Freeze), UserOutcome::Done);
     let profile = user(state, VISITOR);
-    step(state, MergeStep::AcceptVisitor { profile, enrollments: Vec::new(), backdates_enrollments: true })
+    step(
+        state,
+        MergeStep::AcceptVisitor {
+            profile: profile.map(Box::new),
+            enrollments: Vec::new(),
+            backdates_enrollments: true,
+        },
+    )
 }
 
 /// Merges the visitor, who has one event with timestamp 5, and returns the counts of the copy.

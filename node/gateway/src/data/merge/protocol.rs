@@ -114,7 +114,7 @@ async fn complete_merge(
     profile: Option<User>,
     enrollments: Vec<Enrollment>,
 ) -> Result<MergeResult> {
-    let step = MergeStep::AcceptVisitor { profile, enrollments, backdates_enrollments: true };
+    let step = MergeStep::AcceptVisitor { profile: profile.map(Box::new), enrollments, backdates_enrollments: true };
     let accept_visitor = UserCommand::Merge { link: link.clone(), step };
     if let UserOutcome::Rejected(error) = shards.write(&link.account, link.merge_id, accept_visitor).await? {
         send_step(shards, link, MergeStep::Abort).await?;

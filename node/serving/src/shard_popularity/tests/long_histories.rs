@@ -108,7 +108,11 @@ impl TestShard {
     fn merge_visitor(&mut self) {
         let link = MergeLink { visitor: user(1), account: user(0), merge_id: self.log_index };
         let profile = UserShard::new(Self::hasher()).user(&self.view, &link.visitor).unwrap();
-        let accept = MergeStep::AcceptVisitor { profile, enrollments: Vec::new(), backdates_enrollments: true };
+        let accept = MergeStep::AcceptVisitor {
+            profile: profile.map(Box::new),
+            enrollments: Vec::new(),
+            backdates_enrollments: true,
+        };
         let copy = MergeStep::CopyEvents { after: None, events: self.generate("click", 20, 0), next: None };
         for step in [accept, copy] {
             self.apply(UserCommand::Merge { link: link.clone(), step });

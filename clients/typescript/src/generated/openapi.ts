@@ -4455,6 +4455,8 @@ export interface components {
       internal_addr: string;
       /** @description Whether the coordinators have recently received a heartbeat from it. */
       is_alive: boolean;
+      /** @description The machine that the member last reported. Members with the same one fail together. */
+      machine?: string | null;
       /** @description Address for clients, `host:port`. Only nodes have one. */
       query_addr?: string;
       /**
@@ -6517,7 +6519,7 @@ export interface components {
     };
     /**
      * @description A user. `GET` returns all fields. `PUT` replaces the attributes, and also the consent and blocks if they are given.
-     *     It ignores `events`, `merged_into`, `merged` and `last_erased_ms`.
+     *     It ignores `events`, `merged_into`, `merged`, `last_erased_ms` and `opt_out_periods`.
      * @example {
      *       "attributes": {
      *         "country": "DE"
@@ -6558,6 +6560,11 @@ export interface components {
       readonly merged?: string[];
       /** @description If this id is an alias, the id of the account that it was merged into. */
       readonly merged_into?: string | null;
+      /**
+       * @description When the user had opted out of collection, as ISO 8601 intervals. Events of these times are never stored. The
+       *     opt-out that is in force ends with `..`.
+       */
+      readonly opt_out_periods?: string[];
       readonly user_id?: null | components["schemas"]["Id"];
     };
     /**

@@ -135,7 +135,7 @@ fn has_item(log: &[u8], item: u8) -> bool {
 #[test]
 fn later_blocks_are_added_under_every_id_unless_their_user_was_erased_after_them() {
     let mut backup = TestShard::default();
-    for user in 0..6 {
+    for user in 0..5 {
         backup.add_events(user, user, 10);
     }
     backup.set_blocks(0, &[1]);
@@ -145,7 +145,7 @@ fn later_blocks_are_added_under_every_id_unless_their_user_was_erased_after_them
     let mut original = backup.clone();
     original.set_blocks(0, &[2]);
     original.merge(2, 0);
-    for user in [3, 4, 6] {
+    for user in [3, 4] {
         original.set_blocks(user, &[3]);
     }
     let mut replacement = original.clone();
@@ -154,12 +154,24 @@ fn later_blocks_are_added_under_every_id_unless_their_user_was_erased_after_them
     replacement.set_blocks(4, &[4]);
 
     let (restored, _) = restore_with_entries(&backup, [replacement.erasure_list(), original.listed_blocks()].concat());
-    let expected: [&[u8]; 7] = [&[1, 2], &[], &[2], &[], &[4], &[], &[3]];
+    let expected: [&[u8]; 5] = [&[1, 2], &[], &[2], &[], &[4]];
     for (user, items) in (0..).zip(expected) {
         let blocks = user_shard().blocks(&restored.state, &user_id(user)).unwrap();
         assert_eq!(blocks, Vec::from_iter(items.iter().copied().map(item_id)), "user {user}");
     }
     assert_eq!(restored.user(3), None);
+}
+
+#[test]
+fn the_blocks_of_a_user_whom_the_backup_lacks_are_restored_for_that_user_alone() {
+    let mut backup = TestShard::default();
+    backup.add_events(0, 0, 10);
+    let mut later = backup.clone();
+    later.set_blocks(1, &[3]);
+
+    let (restored, _) = restore(&backup, &later);
+    let blocks = [0, 1].map(|user| user_shard().blocks(&restored.state, &user_id(user)).unwrap());
+    assert_eq!(blocks, [vec![], vec![item_id(3)]]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::housekeeping::browser_quota::{BrowserEventTrimmer, UsersNearQuota};
 use crate::housekeeping::collection_monitor::{self, CollectionMonitor};
 use crate::housekeeping::disk_monitor;
 use crate::housekeeping::erasure_list::ErasureListTask;
-use crate::housekeeping::erasure_list_refresh::ListChangeService;
+use crate::housekeeping::erasure_list_refresh::{ListChangeService, keep_erasure_lists_current};
 use crate::housekeeping::event_expiry::EventExpiry;
 use crate::housekeeping::purge::{PurgeReadiness, Purger};
 use crate::housekeeping::recommendation_expiry::RecommendationExpiry;
@@ -914,7 +914,7 @@ impl NodeDependencies {
             replicas: shared.replicas.clone(),
             write_lock: Default::default(),
         };
-        self.supervisor.spawn_cancellable("erasure list", OnExit::Fatal, task.run());
+        self.supervisor.spawn_cancellable("erasure list", OnExit::Fatal, keep_erasure_lists_current(task));
         Ok(())
     }
 

@@ -5,7 +5,6 @@
 //!
 //! A collection is deleted only after its last list has been saved, because its backups outlast it.
 
-use crate::housekeeping::erasure_list_refresh::ErasureListRefresher;
 use crate::internal_error;
 use crate::membership::coordinators::RemoteCoordinators;
 use crate::replicas::local_replica::LocalReplicas;
@@ -58,16 +57,7 @@ pub(crate) struct ErasureListTask {
 
 impl ErasureListTask {
     /// Runs for the life of the node.
-    pub(crate) async fn run(self) -> Result<()> {
-        let Some(dir) = &self.backup_dir else { return self.follow_purges().await };
-        let refresher = ErasureListRefresher::new(&self, dir);
-        tokio::select! {
-            result = self.follow_purges() => result,
-            result = refresher.run() => result,
-        }
-    }
-
-    async fn follow_purges(&self) -> Result<()> {
+    pub(super) async fn follow_purges(&self) -> Result<()> {
         let mut metadata_watch = self.cluster_metadata.clone();
         let mut retry_pause = MIN_RETRY_PAUSE;
         let mut written = WrittenLists::new();

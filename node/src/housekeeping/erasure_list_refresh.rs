@@ -56,8 +56,17 @@ fn local_changes(replicas: &LocalReplicas) -> ListChanges {
     ListChanges { last_indexes, can_write: replicas.can_write_erasure_lists.load(Ordering::Relaxed) }
 }
 
+/// Writes the lists after each purge and, on a node with `backup_dir`, after each change. Runs for the life of the node.
+pub(crate) async fn keep_erasure_lists_current(task: ErasureListTask) -> Result<()> {
+    let Some(dir) = &task.backup_dir else { return task.follow_purges().await };
+    tokio::select! {
+        result = task.follow_purges() => result,
+        result = ErasureListRefresher::new(&task, dir).run() => result,
+    }
+}
+
 /// Finds the collections whose stored list is outdated, and writes their lists.
-pub(crate) struct ErasureListRefresher<'a> {
+struct ErasureListRefresher<'a> {
     task: &'a ErasureListTask,
     dir: &'a Location,
     /// A node that has run before may have stopped between a change and its list.
@@ -74,7 +83,7 @@ pub(crate) struct ErasureListRefresher<'a> {
 }
 
 impl<'a> ErasureListRefresher<'a> {
-    pub(crate) fn new(task: &'a ErasureListTask, dir: &'a Location) -> ErasureListRefresher<'a> {
+    fn new(task: &'a ErasureListTask, dir: &'a Location) -> ErasureListRefresher<'a> {
         ErasureListRefresher {
             task,
             dir,
@@ -88,7 +97,7 @@ impl<'a> ErasureListRefresher<'a> {
     }
 
     /// Runs for the life of the node.
-    pub(crate) async fn run(mut self) -> Result<()> {
+    async fn run(mut self) -> Result<()> {
         self.task.replicas.can_write_erasure_lists.store(true, Ordering::Relaxed);
         let mut failure_pause = POLL_INTERVAL;
         loop {

@@ -74,6 +74,7 @@ const HANDLER_FOLDERS: &FolderTable = &[
     ("event_deleter", &[]),
     ("event_mappings", &[]),
     ("listing", &[]),
+    ("personal_data", &[]),
     ("purge_status", &[]),
     ("schema_writer", &[]),
     ("statistics", &[]),
@@ -82,7 +83,7 @@ const HANDLER_FOLDERS: &FolderTable = &[
     ("collections", &["statistics"]),
     ("collector", &["event_mappings"]),
     ("experiments", &[]),
-    ("exports", &[]),
+    ("exports", &["personal_data"]),
     ("imports", &["event_deleter", "listing", "schema_writer"]),
     ("items", &["listing"]),
     ("keys", &[]),
@@ -91,7 +92,7 @@ const HANDLER_FOLDERS: &FolderTable = &[
     ("scenarios", &[]),
     ("schema", &["schema_writer"]),
     ("training", &[]),
-    ("users", &["listing", "purge_status"]),
+    ("users", &["listing", "personal_data", "purge_status"]),
 ];
 
 const ALGORITHM_FOLDERS: &FolderTable = &[

@@ -1,10 +1,10 @@
 //! Exports stored data as streams of pages, with the ids in the form that the caller may see.
 
 mod examples;
-pub(crate) mod personal_data;
 
 pub use examples::ExportedExamples;
 
+use crate::personal_data::{PersonalPage, without_identifiers};
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;
 use docent_gateway::data::export::{ExportReadPoint, PageStream, ShardExporter, unexpected_page_error};
@@ -17,6 +17,7 @@ use docent_security::pseudonym::IdKind;
 use docent_types::event::Event;
 use docent_types::item::{DeletedItem, Item, ItemState};
 use docent_types::merge::ErasureMark;
+use docent_types::personal_data::{PersonalFieldKind, PersonalFields};
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::store_row::StoreRow;
 use docent_types::upgrade::Feature;
@@ -24,7 +25,6 @@ use docent_types::user::User;
 use docent_types::{Keyspace, Result, UserId, codec};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
-use personal_data::{PersonalPage, without_identifiers};
 use std::collections::BTreeSet;
 
 /// A page of user or item vectors from one model version.
@@ -41,6 +41,15 @@ pub struct StoredRecommendationPage {
     pub user_id: UserId,
     /// At least one recommendation.
     pub recommendations: Vec<RecommendationWithEvents>,
+}
+
+impl PersonalPage for StoredRecommendationPage {
+    fn personal_fields(&mut self) -> Vec<PersonalFields<'_>> {
+        let kind = PersonalFieldKind::Context;
+        let person = self.user_id.as_str();
+        let lists = self.recommendations.iter_mut();
+        lists.map(|list| PersonalFields { kind, person, values: &mut list.recommendation.context }).collect()
+    }
 }
 
 /// The exports of stored data, and their snapshots.

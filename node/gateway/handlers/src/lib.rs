@@ -22,6 +22,7 @@
 //! | `schema`, `scenarios`, `keys` | the schema, stored business rules and API keys |
 //! | `backups` | backup and restore of shards, models and the erasure list |
 //! | `listing`, `schema_writer`, `statistics`, `event_deleter`, `event_mappings`, `purge_status` | shared code |
+//! | `personal_data` | shared by exports and listings: removes the values that identify people |
 
 pub mod backups;
 pub mod cluster;
@@ -35,6 +36,7 @@ pub mod imports;
 pub mod items;
 pub mod keys;
 mod listing;
+mod personal_data;
 mod purge_status;
 pub mod quality;
 pub mod results;

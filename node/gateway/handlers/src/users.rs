@@ -8,8 +8,8 @@ mod export;
 mod purges;
 mod vectors;
 
-use crate::exports::personal_data::remove_identifiers;
 use crate::listing::{PageReader, USER_LISTING};
+use crate::personal_data::remove_identifiers;
 use docent_api::operations::Operation;
 use docent_api::purges::DeleteUserResponse;
 use docent_gateway::Gateway;

@@ -1,6 +1,5 @@
 //! Removes the attributes and the context that identify people from a pseudonymous export, however they were stored.
 
-use super::StoredRecommendationPage;
 use docent_gateway::data::export::PageStream;
 use docent_types::event::Event;
 use docent_types::personal_data::{PersonalDataDetector, PersonalFieldKind, PersonalFields};
@@ -36,15 +35,6 @@ impl PersonalPage for Vec<Event> {
     }
 }
 
-impl PersonalPage for StoredRecommendationPage {
-    fn personal_fields(&mut self) -> Vec<PersonalFields<'_>> {
-        let kind = PersonalFieldKind::Context;
-        let person = self.user_id.as_str();
-        let lists = self.recommendations.iter_mut();
-        lists.map(|list| PersonalFields { kind, person, values: &mut list.recommendation.context }).collect()
-    }
-}
-
 /// Judges `pages` together, and with all that `detector` has seen.
 pub(crate) fn remove_identifiers<P: PersonalPage>(detector: &mut PersonalDataDetector, pages: &mut [P]) {
     let all_fields = Vec::from_iter(pages.iter_mut().flat_map(PersonalPage::personal_fields));
@@ -57,7 +47,7 @@ pub(crate) fn remove_identifiers<P: PersonalPage>(detector: &mut PersonalDataDet
 }
 
 /// Returns the same pages without the values that identify people.
-pub(super) fn without_identifiers<P: PersonalPage>(pages: PageStream<P>) -> PageStream<P> {
+pub(crate) fn without_identifiers<P: PersonalPage>(pages: PageStream<P>) -> PageStream<P> {
     let groups = futures::stream::try_unfold(pages.fuse().boxed(), read_ahead);
     let mut detector = PersonalDataDetector::for_export();
     let cleaned = groups.map_ok(move |mut group| {

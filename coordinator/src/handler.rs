@@ -454,7 +454,7 @@ impl CoordinatorHandler {
             problems.extend(crate::model_updates::problems(state.metadata(), liveness, now_ms));
             problems.extend(self.rotation.problem(state.metadata(), liveness));
             problems.extend(clock_problems);
-            problems.extend(crate::purges::problems(state.metadata(), now_ms));
+            problems.extend(crate::purges::problems(state.metadata(), now_ms, self.clock.now_ms()));
             problems.extend(crate::purges::erasure_list_problems(state.metadata()));
             problems.extend(crate::backups::problems(state.metadata(), now_ms));
             problems.sort();

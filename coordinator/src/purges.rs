@@ -30,12 +30,15 @@ pub(crate) fn due_command(
     is_due.then_some(CoordinatorCommand::StartPurge { now_ms, is_partial })
 }
 
-/// Reports each node whose purge keeps failing or is overdue at `now_ms`.
-pub(crate) fn problems(metadata: &ClusterMetadata, now_ms: i64) -> Vec<HealthProblem> {
+/// Reports each node whose purge keeps failing or is overdue at the cluster's time `now_ms`. `own_ms` is this
+/// coordinator's clock, which dates the purges that it starts.
+pub(crate) fn problems(metadata: &ClusterMetadata, now_ms: i64, own_ms: i64) -> Vec<HealthProblem> {
     let purges = &metadata.purges;
-    // A start that a wrong clock has dated in the future must not hide a purge that is stuck.
-    let hours =
-        purges.incomplete_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms).saturating_abs() / HOUR_MS);
+    let since_ms = purges.incomplete_since_ms.unwrap_or(now_ms);
+    // A start that a wrong clock has dated in the future must not hide a purge that is stuck. It is no sign of one
+    // either: when all clocks jump, heartbeats that were under way hold the cluster's time back for a moment.
+    let compared_ms = if since_ms > now_ms { own_ms } else { now_ms };
+    let hours = compared_ms.saturating_sub(since_ms).saturating_abs() / HOUR_MS;
     let mut problems = Vec::new();
     for node in purges.pending_nodes() {
         let is_failing = purges.progress.get(&node).is_some_and(|progress| progress.is_failing);
@@ -181,16 +184,25 @@ mod tests {
     fn a_failing_or_overdue_purge_is_a_problem() {
         let mut state = placed_cluster();
         apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 0, is_partial: false });
-        assert_eq!(problems(state.metadata(), HOUR_MS), []);
+        assert_eq!(problems(state.metadata(), HOUR_MS, HOUR_MS), []);
 
         let node = state.metadata().purges.pending_nodes()[0];
         let report = PurgeReport::Progress(PurgeProgress { message: "the disk is full".to_owned(), is_failing: true });
         apply(&mut state, CoordinatorCommand::RecordPurgeReport { node, report });
-        let failing = problems(state.metadata(), HOUR_MS);
+        let failing = problems(state.metadata(), HOUR_MS, HOUR_MS);
         assert!(failing.len() == 1 && failing[0].message.ends_with("the disk is full"), "{failing:?}");
 
         apply(&mut state, CoordinatorCommand::StartPurge { now_ms: DAY_MS, is_partial: false });
-        assert_eq!(problems(state.metadata(), DAY_MS).len(), 3, "a new purge must not hide an overdue one");
+        assert_eq!(problems(state.metadata(), DAY_MS, DAY_MS).len(), 3, "a new purge must not hide an overdue one");
+    }
+
+    #[test]
+    fn a_purge_from_the_future_is_overdue_by_the_coordinators_own_clock() {
+        let mut state = placed_cluster();
+        apply(&mut state, CoordinatorCommand::StartPurge { now_ms: 9 * DAY_MS, is_partial: false });
+        for (own_ms, problem_count) in [(9 * DAY_MS, 0), (10 * DAY_MS, 3), (DAY_MS, 3)] {
+            assert_eq!(problems(state.metadata(), DAY_MS, own_ms).len(), problem_count, "{own_ms}");
+        }
     }
 
     #[test]

@@ -88,9 +88,9 @@ fn a_client_with_the_wrong_scheme_or_without_the_ca_is_told_what_to_do() {
     assert_prints(shell(&cluster, "docent status --node $NODE --ca-file ca.pem"), 1, "--key-file");
     assert_eq!(cluster.client(0).metric(r#"docent_query_tls_failures_total{reason="plaintext"}"#).unwrap(), 2.0);
 
-    // The same port without TLS.
+    // The same port without TLS and keys.
     cluster.nodes[0].kill().unwrap();
-    cluster.nodes[0].arguments.clear();
+    cluster.nodes[0].arguments = vec!["--set", "gateway.require_keys=false"];
     cluster.nodes[0].start().unwrap();
     assert_prints(shell(&cluster, "docent status --wait --node $NODE"), 0, "(ready)");
     assert_prints(shell(&cluster, "docent status --node https://$NODE"), 3, "does not speak TLS");

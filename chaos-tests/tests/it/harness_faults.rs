@@ -86,17 +86,10 @@ fn a_node_serves_with_a_wrong_clock_a_slow_disk_and_little_cpu_but_exits_when_a_
     let events: Vec<_> = (0..50).map(|n| event(&format!("local-{n}"), n)).collect();
     let outcomes = client.ingest(&events).unwrap();
     assert!(outcomes.iter().all(|outcome| outcome == "accepted"), "{outcomes:?}");
-    // The gateway timestamps events that have no timestamp, which reveals its clock.
-    let exported = backend.cluster().run_cli(&["export", "events"]).unwrap();
-    let times = exported
-        .lines()
-        .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()["timestamp"].as_u64().unwrap());
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_millis() as u64;
-    assert!(
-        times.clone().count() == 50 && times.clone().all(|time| time + 86_000_000 < now),
-        "the timestamps must be a day old: {:?}",
-        times.max()
-    );
+    assert_eq!(backend.cluster().run_cli(&["export", "events"]).unwrap().lines().count(), 50);
+    eventually("the cluster reports the wrong clock", || {
+        must(client.get("/v1/cluster"))["problems"].to_string().contains("clock_skew")
+    });
     inject(&mut backend, "heal node-3 everything");
     assert_eq!(client.ingest(&[event("healed", 1)]).unwrap(), ["accepted"]);
 

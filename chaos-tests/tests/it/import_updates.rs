@@ -75,6 +75,8 @@ fn an_import_changes_only_its_columns_and_can_be_undone() {
 
     // This export has an empty events file. Importing an export converts no values, and replaces whole records.
     docent("docent import items raw.jsonl; docent export all --out before; docent import items stock.csv");
-    docent("docent items delete new; docent import all before; docent export all --out after; diff -r before after");
+    docent("docent items delete new; docent import all before; docent export all --out after");
+    // The tombstone of `new` was that of an undo, and is now that of a deletion.
+    docent(r#"diff -r --ignore-matching-lines='"new".*"is_undone_import"' before after"#);
     assert_eq!(get("items/raw").1["attributes"], json!({ "price": "2.50 EUR", "sale": "True", "empty": "" }));
 }

@@ -186,7 +186,7 @@ def test_a_frame_of_stored_records_can_be_sent_back_unchanged(docent, user, to_f
     docent.send_events(
         [
             {"user_id": user, "item_id": "a", "timestamp": NOON, "position": 2, "context": {"device": "phone"}},
-            {"user_id": user, "item_id": "b", "value": 1.5},
+            {"user_id": user, "item_id": "b", "type": "purchase", "value": 1.5},
         ]
     )
     events = to_frame(stored_events(docent, user))

@@ -184,6 +184,9 @@ impl LogCompactor {
         self.request_purge(index).await?;
         let deadline = Instant::now() + PURGE_TIMEOUT;
         while self.log.state().purged.is_none_or(|purged| purged.index < JournalLogStore::journal_index(index)) {
+            // A group that has stopped, as when its replica is deleted, will never purge.
+            let running_state = self.raft.metrics().borrow_watched().running_state.clone();
+            running_state.map_err(|error| self.fatal_error(error))?;
             if Instant::now() >= deadline {
                 return Err(GroupError::TimedOut { group: self.group, operation: "purge its log" });
             }

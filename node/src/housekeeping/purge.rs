@@ -160,8 +160,11 @@ impl Purger {
             if plan.must_rewrite
                 && let Err(error) = self.rewrite_files(&mut plan).await
             {
-                self.report_failure(number, &error, true).await;
-                tokio::time::sleep(LONG_RETRY_PAUSE).await;
+                // A replica that was deleted meanwhile is no failure, and needs only a new plan.
+                let is_outdated = !self.are_all_open(&plan.hosted);
+                drop(plan);
+                self.report_failure(number, &error, !is_outdated).await;
+                tokio::time::sleep(if is_outdated { SHORT_RETRY_PAUSE } else { LONG_RETRY_PAUSE }).await;
                 continue;
             }
 
@@ -177,6 +180,11 @@ impl Purger {
                 self.report_failure(number, &error, true).await;
             }
         }
+    }
+
+    fn are_all_open(&self, replica_ids: &[ReplicaId]) -> bool {
+        let open_ids: BTreeSet<ReplicaId> = self.replicas.all().iter().map(|replica| replica.replica_id).collect();
+        replica_ids.iter().all(|id| open_ids.contains(id))
     }
 
     /// Brings the local replicas up to the purge's mark, and finds out what must be rewritten. With `may_leave_out`, a

@@ -533,7 +533,7 @@ async fn published_neighbours_are_those_of_the_formula() {
         (0..users.row_count()).map(|user| settings.user_pair_weight(users.row(user).0.len(), keys.len())).collect();
     let mut liked_items = (0..users.row_count()).map(|user| users.row(user).0.to_vec());
     let histories = graph::HistoryIndex::new(&mut liked_items, keys.len(), graph::PairWeights::PerUser(user_weights));
-    let weighting = graph::EdgeWeighting::new(&settings, &positives, &[]);
+    let weighting = graph::EdgeWeighting::new(&settings, &positives, &[]).with_single_user_marks(true);
     let all_items = 0..keys.len();
     let edges = graph::select_neighbours(1, &weighting, &all_items, Some(&histories), &[]).unwrap();
     let mut normalized = edges.clone();

@@ -4,6 +4,7 @@
 //! of some sources are therefore stored as one *block* per range of targets, at about 7 bytes per edge. A block is
 //! kept, sent and checkpointed in this form, and only the blocks of one part are decoded at a time.
 
+use super::single_user::{is_single_user, with_mark};
 use super::{GraphFilterSettings, MalformedData, is_usable, normalization_factor};
 use crate::AdjacencyMatrix;
 use std::ops::Range;
@@ -107,7 +108,8 @@ pub fn normalize_targets(settings: &GraphFilterSettings, edges: &mut Vec<Numbere
     }
     let factors: Vec<f64> = masses.into_iter().map(|mass| normalization_factor(mass, exponent)).collect();
     for edge in edges.iter_mut() {
-        edge.weight = (f64::from(edge.weight) * factors[edge.target as usize - targets.start]) as f32;
+        let weight = (f64::from(edge.weight) * factors[edge.target as usize - targets.start]) as f32;
+        edge.weight = with_mark(weight, is_single_user(edge.weight));
     }
     edges.retain(|edge| is_usable(edge.weight));
 }

@@ -363,7 +363,7 @@ fn for_parameter(route_id: &str, name: &str) -> Option<Limit> {
         (_, "event_types") => BuiltPattern(patterns::event_type_list),
         (_, "context.place") => All(&[Text(0, MAX_TEXT_BYTES), BuiltPattern(patterns::place)]),
         (_, "at") => REQUEST_TIME,
-        (_, "job" | "version" | "upload" | "if_revision") => AtLeast(0),
+        (_, "job" | "version" | "upload" | "if_revision" | "if_live") | ("roll_back_model", "to") => AtLeast(0),
         (_, "cursor") => Pattern(patterns::CURSOR),
         (_, "session") => Pattern(patterns::SESSION_TOKEN),
         (_, "key_id") => Pattern(patterns::KEY_ID),

@@ -78,6 +78,9 @@ impl CalendarRun {
         }
         while self.machines.day() < MIN_RUN_DAYS {
             self.run_healthy_step(MAX_STEP_DAYS)?;
+            // Real members have the skipped weeks to renew their certificates. These must get at least one check and
+            // the heartbeat that reports it, and a step can be shorter than that.
+            self.machines.run_for(REACTION_TIME)?;
         }
         // The deletion of a collection may take two steps.
         let previous_step_day = self.machines.day() - MAX_STEP_DAYS;

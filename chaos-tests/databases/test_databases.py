@@ -239,6 +239,72 @@ class MariadbTests(PostgresTests):
     two_categories = "JSON_ARRAY('green', 'loose')"
 
 
+class PostgresManualTests(unittest.TestCase):
+    """What PostgreSQL's manual describes and MariaDB lacks."""
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.server = cls.enterClassContext(start_database(PostgresServer))
+        cls.cluster = cls.enterClassContext(start_cluster())
+        cls.cluster.write_file("password", PASSWORD)
+
+    def run_import(self, query: str, *flags: str, url: str = "") -> None:
+        flags += ("--password-file=password", f"--items-query={query}")
+        self.cluster.run_cli("import", "database", url or self.server.url, *flags)
+
+    def openssl(self, words: str) -> None:
+        self.server.run_tool(["openssl", *words.split()])
+
+    def configure(self, setting: str, value: str) -> None:
+        """Sets a parameter, and has the server read its certificate again."""
+        self.server.sql(f"ALTER SYSTEM SET {setting} = '{value}'; SELECT pg_reload_conf()")
+        wait_until(f"{setting} is {value}", lambda: self.server.sql(f"SHOW {setting}") == [[value]])
+
+    def test_own_types_infinities_and_zones_are_read_and_leave_no_statement_behind_for_a_pooler(self) -> None:
+        self.server.sql("CREATE TYPE mood AS ENUM ('calm'); CREATE DOMAIN local_time AS timestamp")
+        query = """
+            SELECT 'tea' AS item_id, ARRAY['calm'::mood] AS categories,
+                (SELECT count(*) FROM pg_prepared_statements WHERE statement !~ '^COPY') || ' left' AS title,
+                '2026-07-15 12:00'::local_time AS published_at,
+                '-infinity'::date AS available_from, 'infinity'::timestamptz AS expires_at"""
+        self.run_import(query, "--time-zone=CET")
+        [item] = export(self.cluster, "items")
+        self.assertEqual((item["title"], item["categories"]), ("0 left", ["calm"]))
+        self.assertEqual(time.gmtime(item["published_ms"] / 1_000)[:4], (2026, 7, 15, 10))
+        self.assertEqual(time.gmtime(item["expires_ms"] / 1_000).tm_year, 9999)
+
+    def test_a_certificate_without_extensions_is_verified_by_its_issuer_its_period_and_its_common_name(self) -> None:
+        def connect(mode: str, trusted: str = "", host: str = "localhost") -> None:
+            url = f"{self.server.url.replace('127.0.0.1', host)}?sslmode={mode}"
+            url += f"&sslrootcert={self.server.directory / trusted}" if trusted else ""
+            self.run_import("SELECT 1 AS item_id, 'Tea' AS title", "--dry-run", url=url)
+
+        self.openssl("req -x509 -key server.key -subj /CN=ca -out namesake.pem")
+        self.openssl("req -new -key server.key -subj /CN=localhost -out request")
+        signing = "x509 -req -in request -CA ca.pem -CAkey ca.key -set_serial 1 -out server.pem"
+        self.openssl(signing)
+        self.configure("ssl_max_protocol_version", "TLSv1.2")
+        connect("require")
+        self.configure("ssl_max_protocol_version", "TLSv1.3")
+        connect("verify-full", "ca.pem")
+        connect("verify-ca", "ca.pem", host="127.0.0.1")
+        with self.assertRaisesRegex(RuntimeError, "NotValidForName|not valid for name"):
+            connect("verify-full", "ca.pem", host="127.0.0.1")
+        with self.assertRaisesRegex(RuntimeError, "UnknownIssuer|BadSignature"):
+            connect("verify-ca", "namesake.pem")
+
+        self.openssl(f"{signing} -days -1")
+        self.configure("work_mem", "5MB")
+        with self.assertRaisesRegex(RuntimeError, "(?i)expired"):
+            connect("verify-ca", "ca.pem")
+
+        self.openssl("req -x509 -key server.key -subj /CN=localhost -out server.pem")
+        self.configure("work_mem", "6MB")
+        connect("verify-full", "server.pem")
+        with self.assertRaisesRegex(RuntimeError, "invalid peer certificate"):
+            connect("verify-ca", "ca.pem")
+
+
 class RecipeTests(unittest.TestCase):
     def test_the_recipe_leads_from_tables_to_a_list_that_follows_them(self) -> None:
         # The test's own cluster and database replace the first two blocks, and follow_oscar.py runs the shop's.

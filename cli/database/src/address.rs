@@ -18,8 +18,9 @@ const PASSWORD_VARIABLE: &str = "DOCENT_DATABASE_PASSWORD";
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// What to do after a failed handshake.
 pub(crate) const TLS_HINT: &str = "the server's certificate must name its host, which MySQL's automatic one does not, \
-                                   and a private CA needs ?sslrootcert=FILE in the URL; sslmode=require alone accepts \
-                                   any certificate, and sslmode=disable turns TLS off";
+                                   and a private CA needs ?sslrootcert=FILE in the URL, with any intermediate CA in \
+                                   that file; sslmode=require alone accepts any certificate, except one of X.509 \
+                                   version 1 from MySQL, and sslmode=disable turns TLS off";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DatabaseEngine {

@@ -8,6 +8,7 @@
 //! | `address` | the connection string, the password and the choice of TLS |
 //! | `query` | the text of a query, and its `:since` |
 //! | `postgres`, `mysql` | running one query in a read-only transaction |
+//! | `postgres_tls` | verifying the certificate of a PostgreSQL server |
 //! | `spool` | the temporary file |
 //! | `reader` | running all queries of a command |
 //! | `position` | how current a server's rows are |
@@ -19,6 +20,7 @@ mod connector;
 mod mysql;
 mod position;
 mod postgres;
+mod postgres_tls;
 mod query;
 mod reader;
 mod spool;

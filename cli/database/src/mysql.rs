@@ -93,8 +93,8 @@ async fn copy_rows(connection: &mut Conn, request: &QueryRequest<'_>) -> Result<
     // Preparing also proves that the text is one statement, and so cannot make the session writable first.
     let columns = connection.prep(statement.as_str()).await.map_err(to_cli_error)?.columns();
     let names: Vec<String> = columns.iter().map(|column| column.name_str().into_owned()).collect();
-    let has_local_times = columns.iter().any(|column| column.column_type() == ColumnType::MYSQL_TYPE_DATETIME);
-    let mut spool = RowSpool::create(&names, has_local_times)?;
+    let mut spool = RowSpool::create(&names)?;
+    spool.has_local_times = columns.iter().any(|column| column.column_type() == ColumnType::MYSQL_TYPE_DATETIME);
     let mut rows = connection.query_iter(statement.as_str()).await.map_err(to_cli_error)?;
     let mut line = Vec::new();
     while let Some(row) = rows.next().await.map_err(to_cli_error)? {
@@ -118,17 +118,13 @@ fn push_value(line: &mut Vec<u8>, column: &Column, bytes: &[u8], time_zone: Opti
             let number = bytes.iter().fold(0_u64, |number, byte| (number << 8) | u64::from(*byte));
             push_cell(line, number.to_string().as_bytes());
         }
-        // Older applications write the zero date instead of NULL.
-        ColumnType::MYSQL_TYPE_DATE | ColumnType::MYSQL_TYPE_DATETIME | ColumnType::MYSQL_TYPE_TIMESTAMP
-            if bytes.starts_with(b"0000-00-00") =>
-        {
-            push_cell(line, b"");
-        }
-        ColumnType::MYSQL_TYPE_DATETIME => match time_zone.and_then(|zone| to_utc(bytes, zone)) {
-            Some(time) => push_cell(line, time.as_bytes()),
-            None => push_cell(line, bytes),
-        },
-        ColumnType::MYSQL_TYPE_STRING | ColumnType::MYSQL_TYPE_VAR_STRING | ColumnType::MYSQL_TYPE_BLOB
+        ColumnType::MYSQL_TYPE_DATE | ColumnType::MYSQL_TYPE_TIMESTAMP => push_time(line, bytes, None),
+        ColumnType::MYSQL_TYPE_DATETIME => push_time(line, bytes, time_zone),
+        ColumnType::MYSQL_TYPE_VECTOR => push_cell(line, vector_text(bytes).as_bytes()),
+        ColumnType::MYSQL_TYPE_STRING
+        | ColumnType::MYSQL_TYPE_VAR_STRING
+        | ColumnType::MYSQL_TYPE_BLOB
+        | ColumnType::MYSQL_TYPE_GEOMETRY
             if is_binary(column, bytes) =>
         {
             let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -138,10 +134,29 @@ fn push_value(line: &mut Vec<u8>, column: &Column, bytes: &[u8], time_zone: Opti
     }
 }
 
+/// Older applications write the zero date instead of NULL, and zero for a month or a day that they do not know.
+fn push_time(line: &mut Vec<u8>, bytes: &[u8], time_zone: Option<&TimeZone>) {
+    if bytes.starts_with(b"0000-00-00") {
+        push_cell(line, b"");
+        return;
+    }
+    let time = String::from_utf8_lossy(bytes).replace("-00", "-01");
+    let in_utc = time_zone.and_then(|zone| to_utc(time.as_bytes(), zone));
+    push_cell(line, in_utc.unwrap_or(time).as_bytes());
+}
+
+/// Writes a `VECTOR`, which is sent as little-endian floats even in the text protocol, as a list.
+fn vector_text(bytes: &[u8]) -> String {
+    let (floats, _) = bytes.as_chunks::<4>();
+    let numbers: Vec<String> = floats.iter().map(|float| f32::from_le_bytes(*float).to_string()).collect();
+    format!("[{}]", numbers.join(","))
+}
+
 /// Some applications keep text in binary columns, whereas the bytes of a UUID are valid text only by chance.
 fn is_binary(column: &Column, bytes: &[u8]) -> bool {
     let is_uuid = column.column_length() == UUID_BYTES && bytes.len() == UUID_BYTES as usize;
-    column.character_set() == BINARY_CHARACTER_SET && (is_uuid || std::str::from_utf8(bytes).is_err())
+    let is_geometry = column.column_type() == ColumnType::MYSQL_TYPE_GEOMETRY;
+    column.character_set() == BINARY_CHARACTER_SET && (is_uuid || is_geometry || std::str::from_utf8(bytes).is_err())
 }
 
 fn tls_options(mode: &TlsMode) -> Option<SslOpts> {
@@ -169,5 +184,29 @@ fn to_cli_error(error: Error) -> CliError {
             CliError::failed("the server does not support TLS").with_hint(TLS_HINT)
         }
         other => CliError::failed(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_dates_the_ends_of_time_and_vectors_become_readable_cells() {
+        let zone = TimeZone::posix("CET-1").unwrap();
+        let vector = [0.5_f32.to_le_bytes(), (-2.0_f32).to_le_bytes()].concat();
+        let cases: [(ColumnType, &[u8], &str); 6] = [
+            (ColumnType::MYSQL_TYPE_DATE, b"0000-00-00", ""),
+            (ColumnType::MYSQL_TYPE_DATE, b"2020-00-00", "2020-01-01"),
+            (ColumnType::MYSQL_TYPE_DATETIME, b"2020-03-00 12:00:00", "2020-03-01T11:00:00Z"),
+            (ColumnType::MYSQL_TYPE_DATETIME, b"0001-01-01 00:00:00", "0001-01-01 00:00:00"),
+            (ColumnType::MYSQL_TYPE_DATETIME, b"9999-12-31 23:59:59", "9999-12-31 23:59:59"),
+            (ColumnType::MYSQL_TYPE_VECTOR, &vector, "[0.5,-2]"),
+        ];
+        for (column_type, bytes, expected) in cases {
+            let mut line = Vec::new();
+            push_value(&mut line, &Column::new(column_type), bytes, Some(&zone));
+            assert_eq!(String::from_utf8(line).unwrap(), format!("\"{expected}\""));
+        }
     }
 }

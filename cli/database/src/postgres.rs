@@ -2,24 +2,17 @@
 
 use crate::address::{CONNECT_TIMEOUT, DatabaseAddress, TLS_HINT, TlsMode};
 use crate::position::{ReplicationState, SourcePosition};
+use crate::postgres_tls;
 use crate::query::QueryRequest;
 use crate::spool::RowSpool;
 use docent_commands::error::{CliError, Result};
 use futures::StreamExt;
 use jiff::tz::TimeZone;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::error::Error as _;
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
 use tokio_postgres::config::SslMode;
-use tokio_postgres::types::{Kind, Type};
-use tokio_postgres::{Client, Column, Config};
+use tokio_postgres::{Client, Config, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 const CLOCK_QUERY: &str = "SELECT (1000 * extract(epoch FROM now()))::int8, pg_is_in_recovery()";
@@ -28,6 +21,9 @@ const STANDBY_QUERY: &str = "SELECT (1000 * extract(epoch FROM pg_last_xact_repl
     EXISTS (SELECT FROM pg_stat_wal_receiver) AND (pg_last_wal_receive_lsn() <= pg_last_wal_replay_lsn()) IS TRUE";
 /// The classes of SQLSTATE that may pass: a lost connection, a conflict, a lack of resources, and a shutdown.
 const TRANSIENT_CLASSES: [&str; 4] = ["08", "40", "53", "57"];
+/// The names of types, as `pg_typeof` writes them.
+const LOCAL_TIME_TYPE: &str = "timestamp without time zone";
+const TIME_TYPES: [&str; 3] = ["date", "timestamp with time zone", LOCAL_TIME_TYPE];
 
 /// Connects, and reads all rows of a query. The kind of an error that may pass is `Unavailable`.
 pub(crate) async fn read(address: &DatabaseAddress, request: &QueryRequest<'_>) -> Result<RowSpool> {
@@ -55,7 +51,7 @@ async fn connect(address: &DatabaseAddress) -> Result<(Client, impl Future)> {
     if let Some(password) = &address.password {
         config.password(password);
     }
-    let connecting = config.connect(MakeRustlsConnect::new(tls_config(&address.tls)));
+    let connecting = config.connect(MakeRustlsConnect::new(postgres_tls::client_config(&address.tls)));
     let Ok(connected) = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await else {
         return Err(CliError::unreachable("connecting timed out"));
     };
@@ -99,14 +95,15 @@ async fn copy_rows(client: Client, request: &QueryRequest<'_>) -> Result<RowSpoo
         format!("SET LOCAL timezone = 'UTC'; SET LOCAL datestyle = 'ISO'; SET LOCAL statement_timeout = {timeout_ms}");
     client.batch_execute(&settings).await.map_err(to_cli_error)?;
 
-    // Preparing also proves that the text is one whole statement, which cannot leave its parentheses below.
-    let prepared = client.prepare(&statement).await.map_err(to_cli_error)?;
-    let names: Vec<String> = prepared.columns().iter().map(|column| column.name().to_owned()).collect();
-    let cells: Vec<String> =
-        prepared.columns().iter().map(|column| cell_expression(column, request.time_zone)).collect();
-    let has_local_times = prepared.columns().iter().any(|column| *column.type_() == Type::TIMESTAMP);
-    drop(prepared);
-    let mut spool = RowSpool::create(&names, has_local_times)?;
+    let names = read_column_names(&client, &statement).await.map_err(to_cli_error)?;
+    let mut spool = RowSpool::create(&names)?;
+    let columns: Vec<String> = names.iter().map(|name| format!("\"{}\"", name.replace('"', "\"\""))).collect();
+    let types = read_column_types(&client, &statement, &columns).await.map_err(to_cli_error)?;
+    spool.has_local_times = types.iter().any(|type_name| type_name == LOCAL_TIME_TYPE);
+    let mut cells = Vec::new();
+    for (column, type_name) in columns.iter().zip(&types) {
+        cells.push(cell_expression(column, type_name, request.time_zone));
+    }
     let copy = format!("COPY (SELECT {} FROM (\n{statement}\n) AS result) TO STDOUT (FORMAT csv)", cells.join(", "));
     let rows = client.copy_out(copy.as_str()).await.map_err(to_cli_error)?;
     let mut rows = pin!(rows);
@@ -117,18 +114,56 @@ async fn copy_rows(client: Client, request: &QueryRequest<'_>) -> Result<RowSpoo
     Ok(spool)
 }
 
+/// Returns the names of a query's columns without running it.
+///
+/// The query is not prepared. For an enum or another type of the user's, the driver would then prepare look-ups that it
+/// never closes, and behind a pooler their names would collide with those of the next run.
+async fn read_column_names(client: &Client, statement: &str) -> Result<Vec<String>, tokio_postgres::Error> {
+    // This also proves that the text is one whole query, which cannot leave the parentheses that are put around it.
+    client.execute_typed(&format!("DECLARE docent_columns CURSOR FOR\n{statement}"), &[]).await?;
+    let mut names = Vec::new();
+    for message in client.simple_query("FETCH 0 FROM docent_columns; CLOSE docent_columns").await? {
+        if let SimpleQueryMessage::RowDescription(columns) = message {
+            names.extend(columns.iter().map(|column| column.name().to_owned()));
+        }
+    }
+    Ok(names)
+}
+
+/// Returns the type of each of a query's quoted `columns` without running it.
+async fn read_column_types(
+    client: &Client,
+    statement: &str,
+    columns: &[String],
+) -> Result<Vec<String>, tokio_postgres::Error> {
+    // `COALESCE` turns a domain into its base type.
+    let types: Vec<String> = columns.iter().map(|column| format!("pg_typeof(COALESCE({column}, NULL))")).collect();
+    let types = types.join(", ");
+    let query =
+        format!("SELECT ARRAY[{types}]::text[] FROM (SELECT) AS one LEFT JOIN (\n{statement}\n) AS result ON false");
+    client.query_typed_one(&query, &[]).await?.try_get(0)
+}
+
 /// Spells out flags and lists. As `t` or `{a}`, they would be recognized only if other rows gave more evidence.
-fn cell_expression(column: &Column, time_zone: Option<&TimeZone>) -> String {
-    let name = format!("\"{}\"", column.name().replace('"', "\"\""));
-    if *column.type_() == Type::BOOL || matches!(column.type_().kind(), Kind::Array(_)) {
-        return format!("to_json({name})");
+fn cell_expression(column: &str, type_name: &str, time_zone: Option<&TimeZone>) -> String {
+    if type_name == "boolean" || type_name.ends_with("[]") {
+        return format!("to_json({column})");
     }
-    if *column.type_() == Type::TIMESTAMP
-        && let Some(zone) = time_zone.and_then(TimeZone::iana_name)
-    {
-        return format!("{name} AT TIME ZONE '{zone}'");
+    if !TIME_TYPES.contains(&type_name) {
+        return column.to_owned();
     }
-    name
+    let time = match time_zone.and_then(TimeZone::iana_name).filter(|_| type_name == LOCAL_TIME_TYPE) {
+        Some(zone) if zone.contains('/') => format!("{column} AT TIME ZONE '{zone}'"),
+        // A name such as CET is also an abbreviation with a fixed offset. The colon asks for the zone, as it does in TZ.
+        Some(zone) => format!("{column} AT TIME ZONE ':{zone}'"),
+        None => column.to_owned(),
+    };
+    // Times are read with years of four digits, which the infinities and the years BC lack. The first instant of the
+    // year 1 stands for a missing time in every zone.
+    format!(
+        "CASE WHEN {column} >= '9999-12-31' THEN '9999-12-31' WHEN {column} = '0001-01-01' THEN '0001-01-01' \
+         WHEN {column} < '0001-01-01' THEN '1970-01-01' ELSE {time} END"
+    )
 }
 
 fn to_cli_error(error: tokio_postgres::Error) -> CliError {
@@ -150,69 +185,5 @@ fn to_cli_error(error: tokio_postgres::Error) -> CliError {
         CliError::failed(message).with_hint(TLS_HINT)
     } else {
         CliError::failed(message)
-    }
-}
-
-#[expect(deprecated, reason = "the builder takes the only provider that is compiled, as the driver for MySQL does")]
-fn tls_config(mode: &TlsMode) -> ClientConfig {
-    if let TlsMode::Verified(certificates) = mode {
-        return certificates.client_config();
-    }
-    let mut config = ClientConfig::builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
-    let mut issuers = None;
-    if let TlsMode::VerifiedIssuer(certificates) = mode {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.der_certificates().iter().cloned());
-        issuers = Some(roots);
-    }
-    let verifier = AnyNameVerifier { issuers, algorithms: config.crypto_provider().signature_verification_algorithms };
-    config.dangerous().set_certificate_verifier(Arc::new(verifier));
-    config
-}
-
-/// Implements `sslmode=require` and `verify-ca` as libpq does: the server must have the key of the certificate that it
-/// presents, which must be from one of the issuers if there are any.
-#[derive(Debug)]
-struct AnyNameVerifier {
-    issuers: Option<RootCertStore>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for AnyNameVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(issuers) = &self.issuers {
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            verify_server_cert_signed_by_trust_anchor(&parsed, issuers, intermediates, now, self.algorithms.all)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }

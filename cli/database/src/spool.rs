@@ -12,7 +12,8 @@ pub(crate) struct RowSpool {
     table: TemporaryFileWriter,
     header: Vec<u8>,
     row_count: u64,
-    has_local_times: bool,
+    /// Whether a column holds times without a zone.
+    pub(crate) has_local_times: bool,
 }
 
 impl RowSpool {
@@ -20,7 +21,7 @@ impl RowSpool {
     ///
     /// # Errors
     /// There is no column, two have the same name, or the file cannot be written.
-    pub(crate) fn create(column_names: &[String], has_local_times: bool) -> Result<RowSpool> {
+    pub(crate) fn create(column_names: &[String]) -> Result<RowSpool> {
         if column_names.is_empty() {
             return Err(CliError::usage("the statement returns no columns").with_hint("write a SELECT"));
         }
@@ -35,7 +36,7 @@ impl RowSpool {
         header.push(b'\n');
         let mut table = TemporaryFileWriter::create()?;
         table.append(&header)?;
-        Ok(RowSpool { table, header, row_count: 0, has_local_times })
+        Ok(RowSpool { table, header, row_count: 0, has_local_times: false })
     }
 
     /// Adds one row of CSV, which ends with a line break.

@@ -37,9 +37,12 @@ fn offset_at(zone: &TimeZone, time_ms: i64) -> i64 {
     Timestamp::from_millisecond(time_ms).map_or(0, |time| i64::from(zone.to_offset(time).seconds()) * 1_000)
 }
 
-/// Converts a cell with a local time. Returns `None` if it is no time, or is out of range.
+/// Converts a cell with a local time. Returns `None` if it is no time, is out of range, or stands for a missing one.
 pub(crate) fn to_utc(cell: &[u8], zone: &TimeZone) -> Option<String> {
     let local: DateTime = std::str::from_utf8(cell).ok()?.parse().ok()?;
+    if local == DateTime::constant(1, 1, 1, 0, 0, 0, 0) {
+        return None;
+    }
     Some(zone.to_timestamp(local).ok()?.to_string())
 }
 

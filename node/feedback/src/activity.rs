@@ -14,6 +14,7 @@ pub use scan::scan_activities;
 
 use crate::exposure::MAX_IMPRESSIONS;
 use crate::meaning::{ClassifiedEvent, OrderTypes};
+use crate::results::{ImpressionKey, ResultRole, earliest_report_ms};
 use crate::user_events::scan_user_events;
 use docent_placement::hash::fingerprint;
 use docent_shard::layout::record::{EventRecord, decode};
@@ -52,6 +53,8 @@ pub struct UserActivity {
     trimmed_through: u64,
     /// The number of events that the latest trim has left.
     trimmed_count: usize,
+    /// The earliest time of each dropped impression of a list, sorted, so that the results count no later report of it.
+    trimmed_impressions: Vec<(ImpressionKey, i64)>,
 }
 
 /// An event type that occurs in an activity.
@@ -137,6 +140,7 @@ impl UserActivity {
         self.trimmed_count = self.events.len();
         self.events.shrink_to_fit();
         self.item_ids.shrink_to_fit();
+        self.trimmed_impressions.shrink_to_fit();
     }
 
     /// Returns true if the activity can be read at this sequence number, and so at any later one.
@@ -163,6 +167,7 @@ impl UserActivity {
         self.events.capacity() * size_of::<ActivityEvent>()
             + order_bytes
             + self.item_ids.capacity()
+            + self.trimmed_impressions.capacity() * size_of::<(ImpressionKey, i64)>()
             + self.types.len() * TYPE_BYTES
     }
 
@@ -200,6 +205,11 @@ impl UserActivity {
         let mut counted = Vec::from_iter(newest_first.filter(|event| limiter.admit(event)));
         counted.reverse();
         counted
+    }
+
+    /// Returns the earliest time of the reports of an impression that are no longer among [`Self::events`].
+    pub(crate) fn trimmed_impression_ms(&self, key: ImpressionKey) -> Option<i64> {
+        earliest_report_ms(&self.trimmed_impressions, key)
     }
 
     pub(crate) fn item_id(&self, event: &ActivityEvent) -> &str {
@@ -268,6 +278,10 @@ impl UserActivity {
                 let items = items_by_type.entry((event.type_index, event.is_like())).or_default();
                 let is_newest_of_item = items.len() <= MAX_HISTORY_IDS && items.insert(item_id);
                 if !is_counted && !is_newest_of_item && !event.result.is_dependent() {
+                    if let ResultRole::Impression(origin) = event.result {
+                        let key = ImpressionKey::new(event.recommendation, item_id, origin);
+                        self.trimmed_impressions.push((key, event.timestamp_ms));
+                    }
                     continue;
                 }
             }
@@ -276,6 +290,8 @@ impl UserActivity {
             self.events.push(event);
         }
         self.events.reverse();
+        self.trimmed_impressions.sort();
+        self.trimmed_impressions.dedup_by_key(|(key, _)| *key);
     }
 }
 

@@ -23,8 +23,8 @@ pub use counts::{
     POSITION_BUCKETS, SparseSums, UserExposureCounts, UserTrust, VersionOutcomes,
 };
 pub use regression::RegressionSums;
-pub(crate) use showings::MAX_IMPRESSIONS;
 pub use showings::{ExposureEvent, Showing, ShowingSource, join_showings};
+pub(crate) use showings::{ImpressionReport, MAX_IMPRESSIONS};
 pub use user_summary::{RecentExposureEvents, ShownItem};
 
 use docent_types::DAY_MS;

@@ -4,7 +4,7 @@
 
 use crate::activity::{ActivityEvent, UserActivity};
 use crate::context_features::attribute_features;
-use crate::exposure::{RecentExposureEvents, day_number, window_start_ms};
+use crate::exposure::{ImpressionReport, RecentExposureEvents, day_number, window_start_ms};
 use crate::fatigue::{self, IgnoredItems};
 use crate::meaning::OrderRole;
 use crate::signals::aggregate_dislikes;
@@ -282,6 +282,8 @@ struct HistoryEventFields {
     order_role: Option<OrderRole>,
     /// True for an impression event that is recent enough to count towards fatigue.
     is_recent_impression: bool,
+    /// `None` unless the event is an impression.
+    report: Option<ImpressionReport>,
     /// Until when the event hides its item, if its type currently does.
     hidden_until_ms: Option<i64>,
 }
@@ -293,6 +295,11 @@ impl HistoryEventFields {
             session: event.session,
             order_role: event.order_role(),
             is_recent_impression: event.is_impression && age_ms < fatigue::FADE_END_MS,
+            report: event.is_impression.then_some(ImpressionReport {
+                list: event.recommendation,
+                time_ms: event.timestamp_ms,
+                is_from_browser: event.is_from_browser,
+            }),
             hidden_until_ms: event.hidden_until(now_ms),
         }
     }
@@ -317,8 +324,11 @@ fn unretracted_likes(events: &[HistoryEvent]) -> impl Iterator<Item = LikeEvent>
 
 /// Returns the times of the visits in which an item was shown since its newest like, according to its events.
 fn ignored_visits(events: &[HistoryEvent], newest_like_ms: Option<i64>) -> Vec<i64> {
-    let ignored =
-        events.iter().filter(|event| event.fields.is_recent_impression && Some(event.timestamp_ms) > newest_like_ms);
+    let mut impressions = Vec::from_iter(events.iter().filter_map(|event| Some((event.fields.report?, event))));
+    impressions.sort_by_key(|(report, _)| *report);
+    impressions.dedup_by(|(later, _), (earlier, _)| later.repeats(earlier));
+    let showings = impressions.into_iter().map(|(_, event)| event);
+    let ignored = showings.filter(|event| event.fields.is_recent_impression && Some(event.timestamp_ms) > newest_like_ms);
     let moments = ignored.map(|event| EventMoment { time_ms: event.timestamp_ms, session: event.fields.session });
     fatigue::visits_of_impressions(moments.collect())
 }
@@ -364,4 +374,24 @@ fn aggregate_by_item(user: UserEvents<HistoryEventFields>, fatigue_threshold: Op
         }
     }
     Ok(history)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::DAY_MS;
+
+    fn impression(list: u64, time_ms: i64, is_from_browser: bool) -> HistoryEvent {
+        let report = Some(ImpressionReport { list, time_ms, is_from_browser });
+        let fields = HistoryEventFields { is_recent_impression: true, report, ..HistoryEventFields::default() };
+        HistoryEvent { item_id_range: 0..0, timestamp_ms: time_ms, signal: 0.0, is_void: false, fields }
+    }
+
+    #[test]
+    fn a_list_adds_one_visit_to_fatigue_whoever_reports_it() {
+        let reports = [impression(7, 0, true), impression(7, 10, true), impression(7, DAY_MS, false)];
+        assert_eq!(ignored_visits(&reports, None), [0]);
+        assert!(ignored_visits(&reports, Some(5)).is_empty(), "a report after the click is no new visit");
+        assert_eq!(ignored_visits(&[impression(7, 0, true), impression(8, 10, false)], None), [0, 10]);
+    }
 }

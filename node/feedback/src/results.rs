@@ -4,9 +4,11 @@
 //! The shard stores the part that no event can tell: the served lists, and the contributions of events that have expired
 //! or were erased.
 
+mod impressions;
 mod role;
 mod table;
 
+pub(crate) use impressions::{ImpressionKey, earliest_report_ms};
 pub(crate) use role::ResultRole;
 pub use table::{ResultTable, add_stored_results};
 
@@ -26,6 +28,7 @@ use docent_types::packed_impressions::packed_record_id;
 use docent_types::results::{OriginId, REVENUE_SCALE, ResultCounts, ResultKey, UserContribution, day_of};
 use docent_types::schema::Schema;
 use docent_types::{EventId, ItemId, Result, Slot, SlotRange, UserId};
+use impressions::{ImpressionReports, SelectedReport};
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, RangeInclusive};
 
@@ -60,16 +63,19 @@ struct ResultEvent<'a> {
     sequence: EventSequence,
     timestamp_ms: i64,
     item_id: &'a str,
+    /// The fingerprint of the recommendation id, or 0 without one.
+    list: u64,
     role: &'a ResultRole,
 }
 
-/// The dependent events of the user who is being read.
+/// The dependent events and the impressions of the user who is being read.
 #[derive(Default)]
 struct DependentEvents {
     user_id: String,
     /// Read at the first purchase or refund, which most users do not have.
     early_refunds: Option<EarlyRefunds>,
     events: Vec<DependentEvent>,
+    impressions: ImpressionReports,
 }
 
 impl DependentEvents {
@@ -79,6 +85,7 @@ impl DependentEvents {
 
     /// Adds to `table` the difference that the selected events make.
     fn count_selected(&mut self, table: &mut ResultTable) {
+        self.impressions.count_selected(table);
         // Clicks on other products change nothing, and a regular visitor has many.
         let relevant = self.events.iter().filter(|event| event.is_selected || event.event.order_event.is_some());
         let products = BTreeSet::from_iter(relevant.map(|dependent| dependent.event.product));
@@ -146,15 +153,25 @@ impl ResultCounter<'_> {
         table: &mut ResultTable,
     ) -> Result<()> {
         let is_added = |event: &ActivityEvent| sequences.contains(&event.sequence.log_index);
-        let needs_earlier_events = activity.events().iter().any(|event| is_added(event) && event.result.is_dependent());
-        let min_sequence = if needs_earlier_events { 0 } else { *sequences.start() };
+        let added = activity.events().iter().filter(|event| is_added(event));
+        let has_dependent_event = added.clone().any(|event| event.result.is_dependent());
+        let reported_lists = BTreeSet::from_iter(added.filter(|event| event.is_impression).map(|event| event.recommendation));
+        let affects_added = |event: &ActivityEvent| match event.result {
+            ResultRole::Impression(_) => reported_lists.contains(&event.recommendation),
+            _ => has_dependent_event,
+        };
         let mut user = DependentEvents::default();
         for event in activity.events() {
-            if (min_sequence..=*sequences.end()).contains(&event.sequence.log_index) {
-                let ActivityEvent { sequence, timestamp_ms, .. } = *event;
+            if is_added(event) || (event.sequence.log_index < *sequences.start() && affects_added(event)) {
+                let ActivityEvent { sequence, timestamp_ms, recommendation: list, .. } = *event;
                 let counted =
-                    ResultEvent { sequence, timestamp_ms, item_id: activity.item_id(event), role: &event.result };
+                    ResultEvent { sequence, timestamp_ms, item_id: activity.item_id(event), list, role: &event.result };
                 self.count_event(counted, is_added(event), &mut user, table)?;
+            }
+        }
+        for report in &user.impressions.selected {
+            if let Some(timestamp_ms) = activity.trimmed_impression_ms(report.key) {
+                user.impressions.others.push((report.key, timestamp_ms));
             }
         }
         user.count_selected(table);
@@ -264,7 +281,8 @@ impl ResultCounter<'_> {
             let role =
                 ResultRole::new(self.shard, self.schema, event, user.early_refunds.as_ref().unwrap_or(&no_refunds));
             let EventRecord { sequence, timestamp_ms, item_id, .. } = *event;
-            self.count_event(ResultEvent { sequence, timestamp_ms, item_id, role: &role }, is_selected, user, table)
+            let list = event.recommendation_id.map_or(0, fingerprint);
+            self.count_event(ResultEvent { sequence, timestamp_ms, item_id, list, role: &role }, is_selected, user, table)
         })
     }
 
@@ -276,7 +294,7 @@ impl ResultCounter<'_> {
         user: &mut DependentEvents,
         table: &mut ResultTable,
     ) -> Result<()> {
-        let ResultEvent { sequence, timestamp_ms, item_id, role } = event;
+        let ResultEvent { sequence, timestamp_ms, item_id, list, role } = event;
         let uncounted = total_key(timestamp_ms, OriginId::UNCOUNTED);
         let zero = ResultCounts::default();
         match role {
@@ -293,14 +311,17 @@ impl ResultCounter<'_> {
                     is_selected,
                 });
             }
-            _ if !is_selected => {}
-            ResultRole::Ignored => {}
-            ResultRole::Impression(Some(origin)) => {
-                for key in list_keys(timestamp_ms, *origin, &check_stored_id(ItemId::new(item_id))?) {
-                    table.add(key, ResultCounts { impressions: 1, ..zero });
+            ResultRole::Impression(origin) => {
+                let key = ImpressionKey::new(list, item_id, *origin);
+                if is_selected {
+                    let item_id = check_stored_id(ItemId::new(item_id))?;
+                    user.impressions.selected.push(SelectedReport { key, timestamp_ms, item_id, origin: *origin });
+                } else {
+                    user.impressions.others.push((key, timestamp_ms));
                 }
             }
-            ResultRole::Impression(None) => table.add(uncounted, ResultCounts { impressions: 1, ..zero }),
+            _ if !is_selected => {}
+            ResultRole::Ignored => {}
             ResultRole::UncountedClick => table.add(uncounted, ResultCounts { clicks: 1, ..zero }),
             ResultRole::UncountedOrder => table.add(uncounted, ResultCounts { purchases: 1, ..zero }),
         }

@@ -31,7 +31,7 @@ pub(crate) struct ActivityEvent {
     /// See [`ClassifiedEvent::store`].
     pub(crate) store: Option<StoreHash>,
     /// The fingerprint of the recommendation id, or 0 without one.
-    recommendation: u64,
+    pub(crate) recommendation: u64,
     /// See [`ClassifiedEvent::signed_list`].
     signed_list: u32,
     /// Counted from 1, or 0 if it is unknown.

@@ -49,6 +49,28 @@ impl ExposureEvent {
             signed_list: event.signed_list(),
         })
     }
+
+    fn report(&self) -> ImpressionReport {
+        ImpressionReport { list: self.recommendation, time_ms: self.time_ms, is_from_browser: self.signed_list != 0 }
+    }
+}
+
+/// What tells a new showing of an item from another report of the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ImpressionReport {
+    /// The fingerprint of the recommendation id, or 0 without one.
+    pub(crate) list: u64,
+    pub(crate) time_ms: i64,
+    pub(crate) is_from_browser: bool,
+}
+
+impl ImpressionReport {
+    /// Returns true if this reports the same showing as an `earlier` report of its item. Only the one who reported a list
+    /// first, the page or the backend, can report that it was shown again in a later visit, as a cached list may be.
+    pub(crate) fn repeats(&self, earlier: &ImpressionReport) -> bool {
+        let is_same_visit = self.time_ms.saturating_sub(earlier.time_ms) < VISIT_TIMEOUT_MS;
+        self.list != 0 && self.list == earlier.list && (is_same_visit || self.is_from_browser != earlier.is_from_browser)
+    }
 }
 
 /// The evidence that an item was shown.
@@ -166,6 +188,8 @@ fn newest_impressions(events: &[ExposureEvent], since_ms: i64) -> Vec<Showing> {
     // A page chooses the times and sessions of its events, so a signed list proves only one showing of each item.
     impressions.sort_by_key(|event| (event.item, event.signed_list, event.time_ms));
     impressions.dedup_by(|a, b| a.signed_list != 0 && a.signed_list == b.signed_list && a.item == b.item);
+    impressions.sort_by_key(|event| (event.item, event.recommendation, event.time_ms));
+    impressions.dedup_by(|later, earlier| later.item == earlier.item && later.report().repeats(&earlier.report()));
 
     let mut showings = Vec::with_capacity(impressions.len());
     for event in impressions {

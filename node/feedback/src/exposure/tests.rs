@@ -58,6 +58,16 @@ fn evidence(events: &[ExposureEvent], lists: &[StoredRecommendation]) -> Vec<(u3
 }
 
 #[test]
+fn a_list_that_a_page_and_the_backend_report_is_shown_once_however_late_the_second_report_is() {
+    let by_backend = |hour| from_list(impression(1, hour), "a");
+    let by_page = |hour| ExposureEvent { signed_list: 7, ..by_backend(hour) };
+    let showings = |events: &[ExposureEvent]| showings::join_showings(events, &[], 0, &mut |_| 0);
+    assert_eq!(showings(&[by_page(1), by_backend(5)]), showings(&[by_page(1)]));
+    assert_eq!(showings(&[by_page(5), by_backend(1)]), showings(&[by_backend(1)]));
+    assert_eq!(showings(&[by_backend(1), by_backend(5)]).len(), 2, "a cached list was shown again");
+}
+
+#[test]
 fn a_like_is_a_click_only_within_the_visit_of_its_impression_or_with_its_id() {
     let events = [
         impression(1, 0),

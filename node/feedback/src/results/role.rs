@@ -23,7 +23,7 @@ pub(crate) enum ResultRole {
     Dependent(Box<DependentRole>),
 }
 
-/// A click, a purchase or a refund. Unlike that of an impression, its effect depends on the user's other events.
+/// A click, a purchase or a refund. Its effect depends on the user's other such events.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DependentRole {
     pub(super) origin: Option<OriginId>,

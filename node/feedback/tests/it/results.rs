@@ -6,7 +6,7 @@ use docent_feedback::results::{ResultCounter, ResultTable, add_stored_results};
 use docent_placement::OriginTag;
 use docent_shard::InMemoryView;
 use docent_shard::lifecycle::restore::read_backup_page;
-use docent_types::ItemId;
+use docent_types::{DAY_MS, ItemId};
 use docent_types::command::{RestoreChunk, UserCommand};
 use docent_types::event::Event;
 use docent_types::event_source::BrowserMark;
@@ -115,6 +115,40 @@ fn counting_only_new_events_equals_a_recount_in_either_order() {
             assert_eq!(table, count_all(&state));
         }
     }
+}
+
+/// Returns a backend's impression of item 1 in the list with this number.
+fn impression(event_number: u32, list_number: u32, timestamp_ms: i64) -> Event {
+    let list_id = OriginTag::append(&hasher(), &format!("{list_number:036}"), origin("home").id());
+    Event {
+        event_id: docent_types::EventId::new(format!("seen-{event_number}")).unwrap(),
+        recommendation_id: Some(list_id.into()),
+        timestamp_ms,
+        ..history().remove(0)
+    }
+}
+
+#[test]
+fn an_impression_counts_once_on_the_day_of_its_earliest_report_also_for_a_user_with_a_trimmed_activity() {
+    const LIST_COUNT: u32 = 3_000;
+    let mut state = state_with((0..LIST_COUNT).map(|list| impression(list, list, DAY_MS + i64::from(list))).collect());
+    let mut table = count_all(&state);
+    // The newest arrivals are never trimmed.
+    let unlisted = (0..1_000).map(|number| Event { recommendation_id: None, ..impression(10_000 + number, 0, 0) });
+    apply_users(&mut state, 2, &[UserCommand::Append { events: unlisted.collect(), received_ms: 0 }], 1);
+
+    let last = LIST_COUNT - 1;
+    for (log_index, (list, timestamp_ms)) in (3..).zip([(0, 2 * DAY_MS), (last, 2 * DAY_MS), (1, 5), (last, 5)]) {
+        let events = vec![impression(20_000 + log_index, list, timestamp_ms)];
+        let log_index = u64::from(log_index);
+        apply_users(&mut state, log_index, &[UserCommand::Append { events, received_ms: 0 }], 1);
+        let mut activity = UserActivity::read_all(&user_shard(), &state, &user_id(0), &Schema::default()).unwrap();
+        activity.trim();
+        assert!(activity.event_count() < LIST_COUNT as usize);
+        with_counter(|counter| counter.count_added(&activity, log_index..=log_index, &mut table).unwrap());
+        assert_eq!(table, count_all(&state));
+    }
+    assert_eq!(total(&state, OriginId::ALL_LISTS), [0, 2, 0, 0, 0, 0]);
 }
 
 #[test]

@@ -52,6 +52,20 @@ def test_invalid_rows_are_reported_and_a_frame_counts_once(docent, user, make_fr
     assert second["item_id"] == "5" and "value" not in second and "context" not in second
 
 
+@both_libraries
+def test_rows_are_grouped_by_user_and_reported_by_their_place_in_the_frame(docent, user, make_frame, monkeypatch):
+    monkeypatch.setattr("docent_client._events.MAX_BATCH_SIZE", 3)
+    monkeypatch.setattr("docent_client._events._MAX_GROUPED_ROWS", 6)
+    users = [f"{user}-{number}" for number in (2, 1, 2, 1, 2, 1, 2, 1)]
+    items = ["a", "b", None, "d", "e", "f", "g", "h" * 300]
+    event_ids = ["same", "b", "c", "d", "same", "f", "g", "h"]
+    frame = make_frame({"user_id": users, "item_id": items, "event_id": event_ids, "timestamp": [NOON] * 8})
+    report = docent.send_events(frame)
+    assert (report.accepted, report.duplicate) == (5, 1)
+    assert rejections(report) == [(2, "item_id"), (7, "item_id")]
+    assert [event["item_id"] for event in stored_events(docent, users[0])] == ["a", "g"]
+
+
 def test_every_form_of_an_id_and_a_time_gives_the_same_event(docent, user):
     large_id = 2**62 + 1
     pandas_columns = [

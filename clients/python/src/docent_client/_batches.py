@@ -55,18 +55,18 @@ class BatchResponse(msgspec.Struct):
 
 
 class Batch:
-    """Consecutive rows of a caller's data, and what has happened to them so far.
+    """Some rows of a caller's data, and what has happened to them so far.
 
     Rows are named by their offset in `records`. Sending one again is safe, because events have their ids by now, and a
     write of an item or a user sets fields to given values.
     """
 
-    def __init__(self, route: BatchRoute, records: Sequence[Any], first_row: int, errors: Mapping[int, ApiError]):
-        """`errors` has the reasons, by offset, for the records that are known to be invalid and are not sent."""
+    def __init__(self, route: BatchRoute, records: Sequence[Any], rows: Sequence[int], errors: Mapping[int, ApiError]):
+        """`rows` has each record's place in the caller's data, and `errors` the reasons why some are not sent."""
         self.report = SendReport()
         self._route = route
         self._records = records
-        self._first_row = first_row
+        self._rows = rows
         for offset, error in errors.items():
             self._reject(offset, error)
         # The offsets without a final outcome, as a stack of parts that are sent in one request each.
@@ -180,7 +180,7 @@ class Batch:
         path = _RECORD_PATH_PATTERN.fullmatch(error.field or "")
         field = error.field if path is None else path["field"] or None
         reason = ApiError(error.message, kind=error.kind, field=field)
-        self.report.rejected.append(RejectedRow(self._first_row + offset, reason))
+        self.report.rejected.append(RejectedRow(self._rows[offset], reason))
 
 
 def _is_caused_by_records(error: ApiError) -> bool:

@@ -107,7 +107,7 @@ def batch_entities(
             for name in entity_format.ignored_fields:
                 if name in record:
                     warnings[f"{name!r} was not sent, because this call does not change that field"] += 1
-        yield Batch(entity_format.route, records, first_row, errors)
+        yield Batch(entity_format.route, records, range(first_row, first_row + len(chunk)), errors)
         first_row += len(chunk)
 
 

@@ -24,6 +24,8 @@ from ._values import to_event_value, to_id, to_json_object, to_milliseconds, to_
 
 # The most events that a node accepts in one request.
 MAX_BATCH_SIZE = 10_000
+# The most rows of a frame that are grouped by user at a time, which bounds the memory that this takes.
+_MAX_GROUPED_ROWS = 2_000_000
 DEFAULT_TYPE = "view"
 _RATING = "rating"
 _CONTEXT_PREFIX = "context."
@@ -172,7 +174,7 @@ class EventBatcher:
             # These events are happening now, so each is new even if an earlier one looked the same.
             for offset in columns.missing_offsets("timestamp"):
                 columns.fields["event_id"][offset] = columns.fields["event_id"][offset] or _random_event_id()
-            yield self._complete_batch(columns, first_row, has_ratings=False)
+            yield self._complete_batch(columns, range(first_row, first_row + len(chunk)), has_ratings=False)
             first_row += len(chunk)
 
     def from_frame(self, frame: FrameReader, context_columns: Sequence[str]) -> Iterator[Batch]:
@@ -187,14 +189,13 @@ class EventBatcher:
         self._check_column_names(frame, context_names)
         quantity_names = [name for name in frame.names if name == "value" or _QUANTITY_NAME.search(name)]
 
-        for first_row in range(0, frame.row_count, MAX_BATCH_SIZE):
-            rows = slice(first_row, min(first_row + MAX_BATCH_SIZE, frame.row_count))
+        for rows in _split_by_user(frame):
             columns = _read_frame(frame, rows, context_names)
             self._fill_types(columns, has_ratings)
             self._mark_returns(columns, [frame.cells(name, rows) for name in quantity_names])
             if untimed_count := len(columns.missing_offsets("timestamp")):
                 self.warnings["the row has no timestamp, so the event gets the current time"] += untimed_count
-            yield self._complete_batch(columns, first_row, has_ratings)
+            yield self._complete_batch(columns, rows, has_ratings)
 
     def _rename_synonyms(self, frame: FrameReader, context_columns: Sequence[str]) -> None:
         for field, synonyms in _COLUMN_SYNONYMS.items():
@@ -246,7 +247,7 @@ class EventBatcher:
                     values[offset] = None if values[offset] is None else abs(values[offset])
                     self.warnings["a return, because the quantity or the value of the purchase is negative"] += 1
 
-    def _complete_batch(self, columns: _EventColumns, first_row: int, has_ratings: bool) -> Batch:
+    def _complete_batch(self, columns: _EventColumns, rows: Sequence[int], has_ratings: bool) -> Batch:
         fields = columns.fields
         for offset in columns.missing_offsets("user_id"):
             if fields["session_id"][offset] is None:
@@ -260,7 +261,7 @@ class EventBatcher:
         for offset in columns.missing_offsets("timestamp"):
             fields["timestamp"][offset] = self.now_ms
         events = list(map(_WireEvent, *(fields[name] for name in _WireEvent.__struct_fields__)))
-        return Batch(self.route, events, first_row, columns.errors)
+        return Batch(self.route, events, rows, columns.errors)
 
 
 def _read_dictionaries(events: list[Mapping[str, Any]]) -> _EventColumns:
@@ -279,8 +280,19 @@ def _read_dictionaries(events: list[Mapping[str, Any]]) -> _EventColumns:
     return columns
 
 
-def _read_frame(frame: FrameReader, rows: slice, context_names: list[str]) -> _EventColumns:
-    columns = _EventColumns(rows.stop - rows.start)
+def _split_by_user(frame: FrameReader) -> Iterator[list[int]]:
+    """Yields the rows of each batch. A user's rows come together and in order, which is far cheaper to store."""
+    name = "user_id" if "user_id" in frame.names else "session_id"
+    for start in range(0, frame.row_count, _MAX_GROUPED_ROWS):
+        # Cells of different types cannot be compared, but their texts can.
+        users = list(map(str, frame.cells(name, slice(start, start + _MAX_GROUPED_ROWS))))
+        offsets = sorted(range(len(users)), key=users.__getitem__)
+        for first in range(0, len(offsets), MAX_BATCH_SIZE):
+            yield [start + offset for offset in offsets[first : first + MAX_BATCH_SIZE]]
+
+
+def _read_frame(frame: FrameReader, rows: list[int], context_names: list[str]) -> _EventColumns:
+    columns = _EventColumns(len(rows))
     for name in frame.names:
         if name == "timestamp" and (times := frame.milliseconds(name, rows)) is not None:
             columns.fields[name] = times

@@ -33,9 +33,11 @@ class DataFrame(Protocol):
 Rows: TypeAlias = DataFrame | Iterable[Mapping[str, Any]]
 """Events, items or users: a data frame, or dictionaries with the fields of the HTTP API."""
 
+RowSelection: TypeAlias = slice | list[int]
+
 
 class FrameReader(ABC):
-    """Reads slices of a frame's columns as Python lists."""
+    """Reads parts of a frame's columns as Python lists."""
 
     def __init__(self, columns: dict[str, Any], row_count: int) -> None:
         self._columns = columns
@@ -55,11 +57,11 @@ class FrameReader(ABC):
         self._columns = others | renamed
 
     @abstractmethod
-    def cells(self, name: str, rows: slice) -> list[Any]:
+    def cells(self, name: str, rows: RowSelection) -> list[Any]:
         """Returns cells. A missing one is `None` or NaN."""
 
     @abstractmethod
-    def milliseconds(self, name: str, rows: slice) -> list[int | None] | None:
+    def milliseconds(self, name: str, rows: RowSelection) -> list[int | None] | None:
         """Returns times in milliseconds since 1970, or `None` if the column's type is not a time or a date."""
 
     @abstractmethod
@@ -77,11 +79,11 @@ class _PandasReader(FrameReader):
         columns = {name: frame.index.get_level_values(name).to_series() for name in index_names}
         super().__init__(columns | {str(name): column for name, column in frame.items()}, len(frame))
 
-    def cells(self, name: str, rows: slice) -> list[Any]:
+    def cells(self, name: str, rows: RowSelection) -> list[Any]:
         cells: list[Any] = self._columns[name].iloc[rows].astype(object).tolist()
         return cells
 
-    def milliseconds(self, name: str, rows: slice) -> list[int | None] | None:
+    def milliseconds(self, name: str, rows: RowSelection) -> list[int | None] | None:
         import numpy
         import pandas
 
@@ -106,11 +108,11 @@ class _PolarsReader(FrameReader):
     def __init__(self, frame: "polars.DataFrame") -> None:
         super().__init__(frame.to_dict(), frame.height)
 
-    def cells(self, name: str, rows: slice) -> list[Any]:
+    def cells(self, name: str, rows: RowSelection) -> list[Any]:
         cells: list[Any] = self._columns[name][rows].to_list()
         return cells
 
-    def milliseconds(self, name: str, rows: slice) -> list[int | None] | None:
+    def milliseconds(self, name: str, rows: RowSelection) -> list[int | None] | None:
         import polars
 
         column = self._columns[name][rows]

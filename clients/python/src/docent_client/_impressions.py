@@ -24,7 +24,7 @@ class TrackedBatch(Batch):
     """A batch of the queue's encoded events."""
 
     def __init__(self, events: Sequence[bytes]) -> None:
-        super().__init__(events_route(), [msgspec.Raw(event) for event in events], first_row=0, errors={})
+        super().__init__(events_route(), [msgspec.Raw(event) for event in events], range(len(events)), errors={})
         self._impressions: dict[int, dict[str, Any]] = {
             offset: msgspec.json.decode(event)
             for offset, event in enumerate(events)

@@ -1,8 +1,14 @@
-//! Compaction on request, which removes every obsolete record from the disk. It seals the active segment, and has
-//! garbage collection relocate the live records of all sealed segments and delete them.
+//! Compaction, which removes every obsolete record from the disk. It seals the active segment, and has garbage
+//! collection relocate the live records of all sealed segments and delete them.
+//!
+//! It runs on request, and when a short journal is mostly obsolete. Garbage collection alone would leave the active
+//! segment and two more, however little of them is live.
 
 use crate::JournalError;
 use crate::writer::{JournalWriter, PendingCompletion};
+
+/// Fewer obsolete bytes than this are not worth a new segment, whose preallocation writes half as much.
+const MIN_DEAD_BYTES: u64 = 8 << 20;
 
 /// The compactions that callers are waiting for.
 #[derive(Default)]
@@ -27,8 +33,20 @@ impl Compaction {
 }
 
 impl JournalWriter {
-    /// Seals the active segment if a compaction has been requested. On a full disk, only the compaction fails.
+    /// Returns true if the journal is short, and a compaction would free more bytes than it copies.
+    fn is_compaction_worthwhile(&self) -> bool {
+        let live_bytes = self.disk_index.total_live_bytes();
+        live_bytes < 2 * self.options.segment_bytes_max
+            && self.dead_bytes() >= live_bytes.max(MIN_DEAD_BYTES)
+            && self.pinned_groups.is_empty()
+            && !self.memory_index.lock().is_full
+    }
+
+    /// Seals the active segment if a compaction is requested or worthwhile. On a full disk, only the compaction fails.
     pub(crate) fn begin_compaction(&mut self) -> Result<(), JournalError> {
+        if self.compaction.completions.is_empty() && self.is_compaction_worthwhile() {
+            self.compaction.request(PendingCompletion::new(None));
+        }
         if self.compaction.completions.is_empty() || self.compaction.last_segment.is_some() {
             return Ok(());
         }

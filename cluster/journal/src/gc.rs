@@ -35,6 +35,12 @@ impl JournalWriter {
         Ok(())
     }
 
+    /// Returns the size of the obsolete records in all segments.
+    pub(crate) fn dead_bytes(&self) -> u64 {
+        let total_bytes = self.sealed_segments.values().sum::<u64>() + self.active_segment.end;
+        total_bytes.saturating_sub(self.disk_index.total_live_bytes())
+    }
+
     fn delete_dead_segments(&mut self) -> Result<(), JournalError> {
         while let Some((&oldest, _)) = self.sealed_segments.first_key_value() {
             if self.disk_index.live_bytes(oldest) > 0 {
@@ -68,8 +74,7 @@ impl JournalWriter {
         }
         let Some((&oldest, _)) = self.sealed_segments.first_key_value() else { return };
         let live_bytes = self.disk_index.total_live_bytes();
-        let total_bytes = self.sealed_segments.values().sum::<u64>() + self.active_segment.end;
-        let dead_bytes = total_bytes.saturating_sub(live_bytes);
+        let dead_bytes = self.dead_bytes();
         let is_being_compacted = Some(oldest) <= self.compaction.last_segment;
         let is_worthwhile = is_being_compacted || dead_bytes >= live_bytes.max(2 * self.options.segment_bytes_max);
         if self.pinned_segment == Some(oldest) || !is_worthwhile || self.disk_index.live_bytes(oldest) == 0 {

@@ -19,7 +19,7 @@ use crate::raft_metrics::RaftMetrics;
 use crate::snapshot_store::RaftSnapshotStore;
 use crate::status::LogProgress;
 use crate::type_config::Raft;
-use crate::{GroupError, RaftOptions, StateMachine};
+use crate::{GroupError, RaftOptions, StateChanges, StateMachine};
 
 /// How long a complete purge waits for live replicas to receive the entries, so that they need no snapshot.
 const REPLICATION_WAIT: Duration = Duration::from_secs(5);
@@ -27,12 +27,47 @@ const REPLICATION_WAIT: Duration = Duration::from_secs(5);
 const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which both waits poll.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The number of compaction intervals over which the rate of writes is measured, half a minute by default.
-const INTERVALS_PER_RATE_WINDOW: u64 = 30;
-/// A log is the result of a burst if writing it at the current rate would take more than this many windows.
-const MIN_BURST_WINDOWS: u64 = 200;
-/// The log of a burst is worth a snapshot if it exceeds the size of the state divided by this number.
+/// The number of compaction intervals over which the rate of writes is measured, 15 seconds by default.
+const INTERVALS_PER_RATE_WINDOW: u64 = 15;
+/// Obsolete bytes are the result of a burst if writing them at the current rate would take more than this many windows.
+const MIN_BURST_WINDOWS: u64 = 400;
+/// A burst is worth a snapshot if it exceeds both the state and `snapshot_bytes` divided by this number.
 const BURST_STATE_DIVISOR: u64 = 16;
+/// The margin for lagging replicas is at most the smallest burst divided by this number. It then still covers about
+/// twelve minutes of the current writes, and a replica that needs a snapshot instead gets a small one.
+const BURST_MARGIN_DIVISOR: u64 = 8;
+
+/// The bytes that a group has written within some time.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct WriteVolume {
+    /// The payloads of the applied entries.
+    log_bytes: u64,
+    state: StateChanges,
+}
+
+impl WriteVolume {
+    fn since(self, earlier: WriteVolume) -> WriteVolume {
+        WriteVolume {
+            log_bytes: self.log_bytes.saturating_sub(earlier.log_bytes),
+            state: StateChanges {
+                written_bytes: self.state.written_bytes.saturating_sub(earlier.state.written_bytes),
+                replaced_bytes: self.state.replaced_bytes.saturating_sub(earlier.state.replaced_bytes),
+            },
+        }
+    }
+
+    /// Returns the bytes of the log and of the previous snapshot that a new snapshot makes obsolete.
+    fn obsolete_bytes(self) -> u64 {
+        self.log_bytes + self.state.replaced_bytes
+    }
+
+    /// Returns the log's bytes, of which those that have grown the state count a quarter. A snapshot is larger by as
+    /// much as it frees of them, so one in the middle of an import is wasted.
+    fn weighted_log_bytes(self) -> u64 {
+        let growth_bytes = self.state.written_bytes.saturating_sub(self.state.replaced_bytes);
+        self.log_bytes.saturating_sub(growth_bytes).max(self.log_bytes / 4)
+    }
+}
 
 /// Builds the snapshots and purges the log of one group.
 pub(crate) struct LogCompactor {
@@ -47,8 +82,8 @@ pub(crate) struct LogCompactor {
     pub(crate) build_permits: Arc<Semaphore>,
     /// The payload bytes applied since the group was opened.
     pub(crate) applied_bytes: Arc<AtomicU64>,
-    /// The value of `applied_bytes` at the last snapshot.
-    pub(crate) bytes_at_snapshot: AtomicU64,
+    /// What had been written since the group was opened, at the last snapshot.
+    pub(crate) volume_at_snapshot: parking_lot::Mutex<WriteVolume>,
     /// Allows only one build or purge at a time in this group.
     pub(crate) compaction_lock: Mutex<()>,
     pub(crate) log: GroupLog,
@@ -61,15 +96,18 @@ pub(crate) struct LogCompactor {
 impl LogCompactor {
     /// Periodically builds a snapshot if one is due, and purges the log. It runs until its future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut bytes_at_window_start = 0;
+        let mut volume_at_window_start = WriteVolume::default();
         let mut raft_changes = self.raft.metrics();
         for interval_number in 1_u64.. {
             tokio::time::sleep(Duration::from_millis(self.options.compaction_interval_ms)).await;
             let mut is_due = self.is_snapshot_due();
+            let mut margin_bytes = self.options.purge_margin_bytes;
             if interval_number.is_multiple_of(INTERVALS_PER_RATE_WINDOW) {
-                let applied_bytes = self.applied_bytes.load(Ordering::Relaxed);
-                is_due |= self.has_burst_ended(applied_bytes - bytes_at_window_start);
-                bytes_at_window_start = applied_bytes;
+                let volume = self.volume();
+                let window = volume.since(volume_at_window_start);
+                is_due |= self.has_burst_ended(window.obsolete_bytes());
+                margin_bytes = self.margin_bytes(window.log_bytes);
+                volume_at_window_start = volume;
             }
             if is_due
                 && !disk_space::is_disk_low(&self.disk_reserve)
@@ -79,17 +117,32 @@ impl LogCompactor {
                 tracing::warn!(group = self.group, %error, "cannot build a raft snapshot; will retry");
             }
             let may_retain_for_replicas = self.replicated_index().is_some();
-            if let Err(error) = self.purge().await {
+            if let Err(error) = self.purge_retaining(margin_bytes).await {
                 tracing::warn!(group = self.group, %error, "cannot purge the raft log; will retry");
                 continue;
             }
 
             // A sleeping group needs no timer, unless time alone can make a snapshot or a purge possible.
             let is_unchanged = raft_changes.changed().now_or_never().is_none();
-            if is_unchanged && !is_due && !may_retain_for_replicas && !self.has_burst_ended(0) {
+            if is_unchanged && !is_due && !may_retain_for_replicas && !self.can_shrink_at_rest() {
                 raft_changes.changed().await.ok();
             }
         }
+    }
+
+    /// Returns what has been written since the group was opened.
+    fn volume(&self) -> WriteVolume {
+        WriteVolume { log_bytes: self.applied_bytes.load(Ordering::Relaxed), state: self.state_machine.changes() }
+    }
+
+    fn volume_since_snapshot(&self) -> WriteVolume {
+        self.volume().since(*self.volume_at_snapshot.lock())
+    }
+
+    /// Returns the uncompressed size of the last snapshot. The lock that this takes can be held during disk I/O, so
+    /// callers first check whether the size matters.
+    fn snapshot_state_bytes(&self) -> u64 {
+        self.snapshots.current().map_or(0, |snapshot| snapshot.state_bytes)
     }
 
     fn is_snapshot_due(&self) -> bool {
@@ -101,30 +154,37 @@ impl LogCompactor {
 
         let new_entries =
             entry_count_through(progress.applied_index).saturating_sub(entry_count_through(progress.snapshot_index));
-        // A snapshot that is taken between the two loads can make the second value the larger one.
-        let applied_bytes = self.applied_bytes.load(Ordering::Relaxed);
-        let new_bytes = applied_bytes.saturating_sub(self.bytes_at_snapshot.load(Ordering::Relaxed));
-        // The snapshot store's lock can be held during disk I/O, so it is taken only if the snapshot's size matters.
-        if !is_log_long_enough(&self.options, new_entries, new_bytes, 0) {
-            return false;
-        }
-        let last_snapshot_bytes = self.snapshots.current().map_or(0, |snapshot| snapshot.state_bytes);
-        new_entries > 0 && is_log_long_enough(&self.options, new_entries, new_bytes, last_snapshot_bytes)
+        let new_bytes = self.volume_since_snapshot().weighted_log_bytes();
+        let is_long_for = |state_bytes| is_log_long_enough(&self.options, new_entries, new_bytes, state_bytes);
+        new_entries > 0 && is_long_for(0) && is_long_for(self.snapshot_state_bytes())
     }
 
-    /// Returns true if a burst of writes, such as an import, has left a long log, which would stay for a long time at
-    /// the current rate of `window_bytes` per window. The journal knows the log's size, also after a restart.
+    /// Returns true if a burst of writes, such as an import or an undo, has left a long log or made much of the
+    /// snapshot obsolete, which would stay for a long time at the current rate of `window_bytes` per window. The
+    /// journal knows the log's size, also after a restart.
     fn has_burst_ended(&self, window_bytes: u64) -> bool {
         let progress = LogProgress::from_raft(&self.raft);
-        // A first snapshot would free little, because the margin for lagging replicas stays in the log.
-        let Some(snapshot_index) = progress.snapshot_index else { return false };
         let Some(applied_index) = progress.applied_index else { return false };
+        let replaced_bytes = self.volume_since_snapshot().state.replaced_bytes;
         let exceeds_threshold = |state_bytes| {
             let threshold_bytes = burst_threshold_bytes(&self.options, state_bytes, window_bytes);
-            self.purge_index_retaining(applied_index, threshold_bytes) > Some(snapshot_index)
+            let log_bytes = threshold_bytes.saturating_sub(replaced_bytes);
+            self.purge_index_retaining(applied_index, log_bytes) > progress.snapshot_index
         };
-        // As in `is_snapshot_due`, the snapshot store's lock is taken only if the snapshot's size matters.
-        exceeds_threshold(0) && self.snapshots.current().is_some_and(|snapshot| exceeds_threshold(snapshot.state_bytes))
+        exceeds_threshold(0) && exceeds_threshold(self.snapshot_state_bytes())
+    }
+
+    /// Returns the size of the margin for lagging replicas, at a rate of `window_bytes` per window.
+    fn margin_bytes(&self, window_bytes: u64) -> u64 {
+        let burst_bytes = burst_threshold_bytes(&self.options, self.snapshot_state_bytes(), window_bytes);
+        self.options.purge_margin_bytes.min(burst_bytes / BURST_MARGIN_DIVISOR)
+    }
+
+    /// Returns true if a window without writes would lead to a snapshot or a purge.
+    fn can_shrink_at_rest(&self) -> bool {
+        let progress = LogProgress::from_raft(&self.raft);
+        let purge_limit = progress.snapshot_index.and_then(|index| self.purge_limit(index, self.margin_bytes(0)));
+        purge_limit > progress.purged_index || self.has_burst_ended(0)
     }
 
     /// Builds a snapshot of the applied state and waits until openraft has registered it. Returns the snapshot's last
@@ -134,7 +194,7 @@ impl LogCompactor {
         let _build_permit =
             self.build_permits.acquire().await.map_err(|_| self.fatal_error("the process is shutting down"))?;
 
-        let applied_bytes = self.applied_bytes.load(Ordering::Relaxed);
+        let volume = self.volume();
         let source = self.raft.with_state_machine(|state| Box::pin(state.snapshot_source())).await;
         let mut source = source
             .map_err(|error| self.fatal_error(error))?
@@ -146,7 +206,7 @@ impl LogCompactor {
         let built =
             self.executor.run_blocking(move || snapshots.publish(snapshots.write(source.as_mut(), chunk_bytes)?)).await;
         built.map_err(|error| GroupError::Storage { group: self.group, message: error.to_string() })??;
-        self.bytes_at_snapshot.store(applied_bytes, Ordering::Relaxed);
+        *self.volume_at_snapshot.lock() = volume;
         self.metrics.snapshots_built.increment(1);
 
         // openraft picks up the finished file asynchronously. Purges rely on the snapshot that it reports, so a timeout
@@ -163,9 +223,15 @@ impl LogCompactor {
     /// Purges the log entries that both the last snapshot and the durable state cover, apart from those that lagging
     /// replicas may need.
     pub(crate) async fn purge(&self) -> Result<(), GroupError> {
+        self.purge_retaining(self.options.purge_margin_bytes).await
+    }
+
+    async fn purge_retaining(&self, margin_bytes: u64) -> Result<(), GroupError> {
         let _compaction_guard = self.compaction_lock.lock().await;
         let progress = LogProgress::from_raft(&self.raft);
-        let Some(limit) = progress.snapshot_index.and_then(|index| self.purge_limit(index)) else { return Ok(()) };
+        let Some(limit) = progress.snapshot_index.and_then(|index| self.purge_limit(index, margin_bytes)) else {
+            return Ok(());
+        };
         self.request_purge(limit).await
     }
 
@@ -231,9 +297,9 @@ impl LogCompactor {
     }
 
     /// Returns the highest index that the retention settings allow to be purged, if any.
-    fn purge_limit(&self, snapshot_index: u64) -> Option<u64> {
+    fn purge_limit(&self, snapshot_index: u64, margin_bytes: u64) -> Option<u64> {
         let replicated_index = self.replicated_index();
-        let margin_bytes_index = self.purge_index_retaining(snapshot_index, self.options.purge_margin_bytes);
+        let margin_bytes_index = self.purge_index_retaining(snapshot_index, margin_bytes);
         let catch_up_index = self.purge_index_retaining(snapshot_index, self.options.catch_up_bytes_max);
         last_purgeable_index(
             snapshot_index,
@@ -266,11 +332,10 @@ fn is_log_long_enough(options: &RaftOptions, new_entries: u64, new_bytes: u64, l
     new_entries / multiplier >= options.snapshot_entries || new_bytes / multiplier >= options.snapshot_bytes
 }
 
-/// Returns the size above which the log since the last snapshot is replaced early. It grows with the state and with the
-/// rate of writes, so neither small bursts nor steady writes cause frequent snapshots. A log that even the smallest
-/// state may have is never worth one.
+/// Returns the obsolete bytes above which a snapshot is built early. They grow with the state and with the rate of
+/// writes, so neither small bursts nor steady writes cause frequent snapshots.
 fn burst_threshold_bytes(options: &RaftOptions, state_bytes: u64, window_bytes: u64) -> u64 {
-    let worthwhile_bytes = (state_bytes / BURST_STATE_DIVISOR).max(options.snapshot_bytes);
+    let worthwhile_bytes = state_bytes.max(options.snapshot_bytes) / BURST_STATE_DIVISOR;
     worthwhile_bytes.max(window_bytes.saturating_mul(MIN_BURST_WINDOWS))
 }
 
@@ -344,7 +409,15 @@ mod tests {
         assert!(is_burst(400 << 20, 100 << 10), "light traffic should not keep the log of an import");
         assert!(!is_burst(400 << 20, 10 << 20), "the import is still running");
         assert!(!is_burst(10 << 30, 0), "the snapshot would cost too much for what it frees");
-        assert_eq!(burst_threshold_bytes(&options, 100 << 20, 0), options.snapshot_bytes);
+        assert_eq!(burst_threshold_bytes(&options, 0, 0), 4 << 20);
+    }
+
+    #[test]
+    fn a_log_that_grows_the_state_may_be_four_times_as_long() {
+        let weighted = |written_bytes, replaced_bytes| {
+            WriteVolume { log_bytes: 100, state: StateChanges { written_bytes, replaced_bytes } }.weighted_log_bytes()
+        };
+        assert_eq!((weighted(120, 0), weighted(100, 60), weighted(100, 100), weighted(0, 900)), (25, 60, 100, 100));
     }
 
     #[test]

@@ -71,6 +71,8 @@ pub use options::RaftOptions;
 pub use read_barrier::ReadGuard;
 pub use recovery::{read_surviving_log, seed_sole_voter};
 pub use snapshot_store::visit_compressed_snapshot;
-pub use state_machine::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
+pub use state_machine::{
+    AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateChanges, StateMachine, StateMachineError,
+};
 pub use status::{GroupStatus, RaftMemberStatus, RaftRole};
 pub use transport::{GroupTransport, RaftMember, RaftMessageKind, TransportError};

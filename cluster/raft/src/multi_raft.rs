@@ -239,7 +239,7 @@ impl MultiRaft {
             metrics: metrics.clone(),
             build_permits: Arc::clone(&inner.snapshot_build_permits),
             applied_bytes,
-            bytes_at_snapshot: AtomicU64::new(0),
+            volume_at_snapshot: Mutex::default(),
             compaction_lock: tokio::sync::Mutex::default(),
             log: group_log.clone(),
             outgoing_snapshots,

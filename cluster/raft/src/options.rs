@@ -38,12 +38,13 @@ pub struct RaftOptions {
     pub read_lease_ms: u64,
     /// A snapshot is built once this many entries have been applied since the last one.
     pub snapshot_entries: u64,
-    /// A snapshot is also built once this many payload bytes have been applied since the last one. If the last
-    /// snapshot has at least four times this size, both thresholds are multiplied so that this one is up to half of it.
+    /// A snapshot is also built once this many payload bytes have been applied since the last one. Bytes by which the
+    /// state has grown count a quarter. If the last snapshot has at least four times this size, both thresholds are
+    /// multiplied so that this one is up to half of it.
     pub snapshot_bytes: u64,
     /// The number of entries retained before the last snapshot, so that a slightly lagging follower needs no snapshot.
     pub purge_margin_entries: u64,
-    /// The maximum total size of those entries. Large entries would otherwise fill the disk and slow down startup.
+    /// The maximum total size of those entries. A small shard with few writes keeps less.
     pub purge_margin_bytes: u64,
     /// The maximum size of the entries retained for a live replica that lags further or is receiving a snapshot. If
     /// they were purged, it would need another snapshot, and on a slow link it might never catch up.

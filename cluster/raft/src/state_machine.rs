@@ -33,6 +33,15 @@ pub struct CommittedCommand {
     pub payload: Option<Bytes>,
 }
 
+/// Estimates of how much a state has changed since it was opened, in bytes of its snapshot before compression.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StateChanges {
+    /// The size of the records that were written.
+    pub written_bytes: u64,
+    /// The size of the records that were overwritten or deleted.
+    pub replaced_bytes: u64,
+}
+
 /// A state machine failure. Any of these stops the group permanently, and the process then exits.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -161,6 +170,12 @@ pub trait StateMachine: Send + Sync + 'static {
 
     /// Makes everything applied so far durable. It is called before a purge and may take long.
     fn flush(&self) -> Result<(), StateMachineError>;
+
+    /// Returns how much the applied commands have changed the state, which their own size does not tell. It decides
+    /// only when snapshots are built, and must not block.
+    fn changes(&self) -> StateChanges {
+        StateChanges::default()
+    }
 
     /// Returns true if clients do not wait for the state of followers. While the group is busy, followers then lag by
     /// up to two fifths of a heartbeat interval, which makes small writes cheaper. It is called when the group opens.

@@ -1,9 +1,12 @@
 //! Tests that garbage collection deletes old segments without losing live records.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use docent_journal::{Journal, JournalOptions};
 use docent_runtime::disk::{CrashKind, MemDisk};
 
-use crate::{append, entries, open, segments, wait};
+use crate::{DIR, append, entries, open, segments, wait};
 
 fn purge(log: &docent_journal::GroupLog, through: u64) {
     wait(|done| log.purge_to(through, Bytes::from(through.to_string()), done)).unwrap();
@@ -138,4 +141,34 @@ fn a_compaction_removes_every_obsolete_record_from_an_idle_journal() {
     let journal = open(&disk);
     assert_eq!(journal.group(1).read(1..61).unwrap(), entries(1, 60, 100));
     assert_eq!(journal.group(2).read(202..203).unwrap(), entries(202, 202, 100));
+}
+
+#[test]
+fn an_idle_journal_releases_purged_entries_from_its_active_segment() {
+    let disk = MemDisk::new();
+    let open = || Journal::open_stepped(JournalOptions::new(DIR), Arc::new(disk.process_handle())).unwrap();
+    let (journal, mut writer) = open();
+    let mut run_writer = || {
+        for _ in 0..10 {
+            writer.write();
+            writer.sync();
+        }
+    };
+    journal.group(1).append(entries(1, 3, 100), Box::new(drop));
+    journal.group(2).append(entries(1, 10, 1 << 20), Box::new(drop));
+    run_writer();
+    let before = segments(&disk);
+
+    journal.group(2).purge_to(9, Bytes::from("9"), Box::new(drop));
+    run_writer();
+    let after = segments(&disk);
+    assert!(after.len() == 1 && after != before, "{after:?}");
+    run_writer();
+    assert_eq!(segments(&disk), after, "one compaction should be enough");
+
+    disk.crash(CrashKind::DropUnsynced);
+    drop((journal, writer));
+    let (journal, _writer) = open();
+    assert_eq!(journal.group(1).read(1..4).unwrap(), entries(1, 3, 100));
+    assert!(journal.group(2).read(10..11).unwrap() == entries(10, 10, 1 << 20));
 }

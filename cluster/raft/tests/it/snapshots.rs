@@ -209,3 +209,22 @@ async fn the_log_of_a_burst_is_replaced_by_a_snapshot_from_which_the_state_can_b
     node.wait_applied(last.index).await;
     assert_eq!(node.state_machine.payloads(), before);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn at_rest_a_first_burst_leaves_no_log_and_a_small_entry_that_deletes_much_renews_the_snapshot() {
+    let options = RaftOptions {
+        snapshot_entries: 10_000,
+        snapshot_bytes: 1 << 20,
+        purge_margin_entries: 10_000,
+        compaction_interval_ms: 5,
+        ..options()
+    };
+    let cluster = RaftTestCluster::new(options);
+    let nodes = cluster.start_all(1).await;
+    let burst = propose(&nodes, &"x".repeat(100 << 10)).await;
+    nodes[0].wait("the margin to be purged", |status| status.purged_index >= Some(burst.index)).await;
+
+    nodes[0].state_machine.replaced_bytes.store(100 << 10, std::sync::atomic::Ordering::SeqCst);
+    let deletion = propose(&nodes, "delete").await;
+    nodes[0].wait("a new snapshot", |status| status.snapshot_index >= Some(deletion.index)).await;
+}

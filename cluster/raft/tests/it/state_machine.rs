@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use docent_raft::{AppliedState, CommittedCommand, SnapshotSource, StateMachine, StateMachineError};
+use docent_raft::{AppliedState, CommittedCommand, SnapshotSource, StateChanges, StateMachine, StateMachineError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -29,6 +29,8 @@ pub(crate) struct RecordingStateMachine {
     pub(crate) can_sleep: AtomicBool,
     /// The number of snapshots installed.
     pub(crate) installs: AtomicU64,
+    /// What [`StateMachine::changes`] reports as overwritten or deleted.
+    pub(crate) replaced_bytes: AtomicU64,
     /// Becomes true when the first chunk of a snapshot is requested.
     snapshot_started: watch::Sender<bool>,
     snapshot_latch: Latch,
@@ -77,6 +79,10 @@ impl StateMachine for RecordingStateMachine {
         }
         state.applied = applied;
         Ok(responses)
+    }
+
+    fn changes(&self) -> StateChanges {
+        StateChanges { written_bytes: 0, replaced_bytes: self.replaced_bytes.load(Ordering::SeqCst) }
     }
 
     fn snapshot(&self) -> Result<Box<dyn SnapshotSource>, StateMachineError> {

@@ -12,6 +12,7 @@
 //! A collection that keeps failing at step 1 or 2 is left for a later run, so that it does not hold up the others.
 
 use crate::housekeeping::event_expiry::has_expired_for_purge;
+use crate::housekeeping::store_rewrite::StoreRewriter;
 use crate::internal_error;
 use crate::membership::coordinators::RemoteCoordinators;
 use crate::models::part_cleanup::remove_unused_parts;
@@ -25,17 +26,14 @@ use docent_gateway::data::purges::PurgeAccess;
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
-use docent_runtime::disk::{DiskReserve, DiskSpaceLevel};
-use docent_runtime::{BlockingExecutor, Deadline, Supervisor};
+use docent_runtime::{BlockingExecutor, Deadline};
 use docent_shard::users::purge::read_purge_record;
-use docent_store::StateStore;
 use docent_train::TrainingWorker;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::purge::{PurgeProgress, PurgeReport, ReplicaPurgeState};
 use docent_types::retention::EventRetention;
 use docent_types::{CollectionId, Error, ErrorKind, Keyspace, NodeId, ReplicaId, Result, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -89,13 +87,11 @@ pub(crate) struct Purger {
     pub(crate) replicas: Arc<LocalReplicas>,
     pub(crate) meta_store: LocalMetaStore,
     pub(crate) journal: Journal,
-    pub(crate) store: StateStore,
-    pub(crate) reserve: DiskReserve,
+    pub(crate) store: StoreRewriter,
     pub(crate) part_store: Arc<PartStore>,
     pub(crate) training_snapshots: Arc<TrainingSnapshots>,
     pub(crate) worker: Arc<TrainingWorker>,
     pub(crate) threads: BlockingExecutor,
-    pub(crate) supervisor: Supervisor,
     pub(crate) readiness: PurgeReadiness,
     /// The longest wait for jobs, backups and exports that began before the purge.
     pub(crate) reader_timeout: Duration,
@@ -232,7 +228,7 @@ impl Purger {
         plan.must_rewrite =
             !plan.to_truncate.is_empty() || !plan.deleted.is_empty() || has_missed_purges || has_deleted_collection;
         if plan.must_rewrite {
-            self.ensure_free_space().await?;
+            self.store.ensure_free_space().await?;
         }
         Ok(plan)
     }
@@ -333,25 +329,6 @@ impl Purger {
         Ok(())
     }
 
-    /// Fails unless the disk can hold a second copy of the store in addition to its reserve.
-    async fn ensure_free_space(&self) -> Result<()> {
-        let store = self.store.clone();
-        let reserve = self.reserve.clone();
-        let check = self.threads.run_blocking(move || {
-            let needed_bytes = store.usage()?.disk_bytes + reserve.bytes();
-            let free_bytes = reserve.poll().map_err(internal_error)?.free_bytes;
-            if free_bytes >= needed_bytes {
-                return Ok(());
-            }
-            let message = format!(
-                "rewriting the store needs {} MiB of free disk space; free some, or move replicas to other nodes",
-                needed_bytes.div_ceil(1 << 20)
-            );
-            Err(Error::new(ErrorKind::Unavailable, message))
-        });
-        check.await.map_err(internal_error)?
-    }
-
     async fn rewrite_files(&self, plan: &mut PurgePlan) -> Result<()> {
         let started_at = Instant::now();
         if plan.has_deleted_collection {
@@ -375,7 +352,7 @@ impl Purger {
         self.compact_journal().await?;
 
         self.report_step("step 2 of 3: rewriting the store").await;
-        self.rewrite_store().await?;
+        self.store.rewrite().await?;
 
         // Waiting for readers must not keep a node that has just started from serving.
         if !earlier_jobs.is_empty() {
@@ -404,14 +381,6 @@ impl Purger {
         receiver.await.map_err(internal_error)?.map_err(internal_error)
     }
 
-    async fn rewrite_store(&self) -> Result<()> {
-        let store = self.store.clone();
-        let reserve = self.reserve.clone();
-        let supervisor = self.supervisor.clone();
-        let rewrite = self.threads.run_blocking(move || store.rewrite(&|| ensure_may_continue(&reserve, &supervisor)));
-        Ok(rewrite.await.map_err(internal_error)??)
-    }
-
     /// Waits until `jobs` have finished, and cancels those that have not by `deadline`.
     async fn wait_for_jobs(&self, jobs: &[u64], deadline: Deadline) -> Result<()> {
         let mut metadata_watch = self.cluster_metadata.clone();
@@ -437,10 +406,7 @@ impl Purger {
         self.expire_unclaimed_pins();
         let mut second_expiry = Some(Deadline::after(UNCLAIMED_PIN_GRACE_PERIOD));
         loop {
-            let store = self.store.clone();
-            let should_revoke_pins = deadline.has_passed();
-            let removal = self.threads.run_blocking(move || store.remove_replaced_files(should_revoke_pins));
-            if removal.await.map_err(internal_error)?? {
+            if self.store.remove_replaced_files(deadline.has_passed()).await? {
                 return Ok(());
             }
             tokio::time::sleep(READER_POLL_INTERVAL).await;
@@ -515,15 +481,4 @@ fn is_job_unfinished(metadata: &ClusterMetadata, job: u64) -> bool {
 
 fn waiting_error(condition: String) -> Error {
     Error::new(ErrorKind::Unavailable, format!("waiting until {condition}"))
-}
-
-/// Ends a rewrite of the store that would delay a shutdown or take the disk space that writes need.
-fn ensure_may_continue(reserve: &DiskReserve, supervisor: &Supervisor) -> io::Result<()> {
-    if supervisor.is_cancelled() {
-        return Err(io::Error::other("the node is stopping"));
-    }
-    if reserve.space_level() <= DiskSpaceLevel::Low {
-        return Err(io::Error::other("the disk has too little free space for a copy of the store"));
-    }
-    Ok(())
 }

@@ -17,6 +17,7 @@
 //! | [`snapshot`] | [`StoreSnapshot`]: a view encoded as checksummed chunks |
 //! | [`digest`] | [`DigestCache`] and [`PinnedState`]: the state at chosen log indexes |
 //! | [`size`] | the bytes of a shard's records, counted or estimated |
+//! | [`garbage`] | [`CommitVolume`], and when a rewrite should release the obsolete records |
 //! | [`options`] | memory and disk limits |
 //! | [`error`] | [`StoreError`] |
 //! | [`file_decoder`] | the contents of single files, for searches |
@@ -28,6 +29,7 @@ pub mod digest;
 mod engine;
 pub mod error;
 pub mod file_decoder;
+pub mod garbage;
 pub mod options;
 pub mod shard;
 pub mod size;
@@ -38,6 +40,7 @@ pub mod view;
 pub use digest::{DigestCache, PinnedState};
 pub use engine::StoreUsage;
 pub use error::{Result, StoreError};
+pub use garbage::CommitVolume;
 pub use options::StoreOptions;
 pub use shard::ShardStore;
 pub use snapshot::StoreSnapshot;

@@ -2,6 +2,7 @@
 
 use crate::digest::DigestCache;
 use crate::error::{Result, StoreError};
+use crate::garbage::CommitVolume;
 use crate::size::SizeCounter;
 use crate::snapshot::{ChunkDecoder, StoreSnapshot};
 use crate::store::Database;
@@ -34,6 +35,7 @@ struct ShardStoreInner {
     digests: DigestCache,
     /// `None` unless the size is being counted. It changes only under `write_lock`, and is locked only briefly.
     size: Mutex<Option<SizeCounter>>,
+    commit_volume: Mutex<CommitVolume>,
 }
 
 /// Where a shard's records are stored, and how far its Raft log has been applied and made durable.
@@ -69,6 +71,7 @@ impl ShardStore {
             progress: Mutex::new(Some(progress)),
             digests: DigestCache::default(),
             size: Mutex::default(),
+            commit_volume: Mutex::default(),
         };
         Ok(ShardStore { inner: Arc::new(inner) })
     }
@@ -100,7 +103,8 @@ impl ShardStore {
         if let Some(size) = &mut size {
             size.record_writes(&self.view()?, &batch).map_err(StoreError::Source)?;
         }
-        self.write(store_id, batch, Some(applied))?;
+        let volume = self.write(store_id, batch, Some(applied))?;
+        *self.inner.commit_volume.lock() += volume;
         *self.inner.size.lock() = size;
         if let Some(progress) = self.inner.progress.lock().as_mut() {
             progress.applied = Some(Bytes::copy_from_slice(applied));
@@ -143,6 +147,11 @@ impl ShardStore {
     /// Returns the shard's exact size, if [`ShardStore::advance_size_count`] has reached its end.
     pub fn counted_bytes(&self) -> Option<StoredBytes> {
         self.inner.size.lock().as_ref()?.total_bytes()
+    }
+
+    /// Returns what the commits since the store was opened have changed, without the installed snapshots.
+    pub fn commit_volume(&self) -> CommitVolume {
+        *self.inner.commit_volume.lock()
     }
 
     /// Returns the shard's pins and digests.
@@ -195,7 +204,7 @@ impl ShardStore {
         self.inner.database.sync()
     }
 
-    fn write(&self, store_id: StoreId, batch: WriteBatch, applied: Option<&[u8]>) -> Result<()> {
+    fn write(&self, store_id: StoreId, batch: WriteBatch, applied: Option<&[u8]>) -> Result<CommitVolume> {
         let database = &self.inner.database;
         let mut writes: Vec<_> = batch.into_iter().map(|(key, value)| (store_id.key(&key), value)).collect();
         writes.extend(applied.map(|applied| (store_id.key(b""), Some(Bytes::copy_from_slice(applied)))));

@@ -16,6 +16,7 @@
 use crate::corruption::{self, CorruptionKind};
 use crate::engine::{GenerationalEngine, InMemoryEngine, KeyRange, RecordWrite, StorageEngine, StoreUsage, TableKind};
 use crate::error::{Result, StoreError};
+use crate::garbage::{CommitVolume, GarbageCounter};
 use crate::options::StoreOptions;
 use crate::shard::{ShardProgress, ShardStore};
 use crate::view::StoreId;
@@ -56,6 +57,7 @@ pub(crate) struct Database {
     /// The first error that made the store unusable.
     failure: OnceLock<String>,
     reserve: OnceLock<DiskReserve>,
+    garbage: GarbageCounter,
 }
 
 impl StateStore {
@@ -186,7 +188,15 @@ impl StateStore {
     /// Returns the error of `check`, which is called every few milliseconds, or of the copy. The store is then
     /// unchanged and usable.
     pub fn rewrite(&self, check: &dyn Fn() -> std::io::Result<()>) -> Result<()> {
-        self.database.engine.rewrite(check).map_err(|error| self.database.rewrite_error(&error))
+        let database = &self.database;
+        database.garbage.reset_by(|| database.engine.rewrite(check)).map_err(|error| database.rewrite_error(&error))
+    }
+
+    /// Returns true if a [rewrite](Self::rewrite) would free a good part of the files, and little has been written
+    /// since the previous call. Call it at a fixed interval.
+    pub fn is_rewrite_due(&self) -> Result<bool> {
+        let database = &self.database;
+        database.garbage.is_rewrite_due(&*database.engine).map_err(|error| database.handle_engine_error(error))
     }
 
     /// Deletes the files that rewrites have replaced, and returns false if some must stay because views still read
@@ -210,7 +220,7 @@ impl StateStore {
 
     /// Updates the usage gauges. Errors are ignored here, because a failed store is reported through [`Self::failure`].
     pub fn report_metrics(&self) {
-        if let Ok(StoreUsage { disk_bytes, memtable_bytes, cache_bytes }) = self.usage() {
+        if let Ok(StoreUsage { disk_bytes, memtable_bytes, cache_bytes, .. }) = self.usage() {
             metrics::gauge!("docent_store_disk_bytes").set(disk_bytes as f64);
             metrics::gauge!("docent_store_memtable_bytes").set(memtable_bytes as f64);
             metrics::gauge!("docent_store_cache_bytes").set(cache_bytes as f64);
@@ -269,7 +279,9 @@ impl StateStore {
 
 impl Database {
     fn open(dir: &Path, engine: Box<dyn StorageEngine>) -> Result<Database> {
+        let usage = engine.usage().map_err(|error| StoreError::from_fjall(dir, error))?;
         let mut database = Database {
+            garbage: GarbageCounter::new(usage),
             dir: dir.to_owned(),
             engine,
             next_store_id: Mutex::new(0),
@@ -364,8 +376,12 @@ impl Database {
     }
 
     /// Commits writes to the range of `store_id`.
-    pub(crate) fn commit(&self, store_id: StoreId, writes: Vec<RecordWrite>) -> Result<()> {
-        self.engine.commit(store_id.table(), writes).map_err(|error| self.handle_engine_error(error))
+    pub(crate) fn commit(&self, store_id: StoreId, writes: Vec<RecordWrite>) -> Result<CommitVolume> {
+        let table = store_id.table();
+        let volume = self.garbage.record(&*self.engine, table, &writes);
+        let volume = volume.map_err(|error| self.handle_engine_error(error))?;
+        self.engine.commit(table, writes).map_err(|error| self.handle_engine_error(error))?;
+        Ok(volume)
     }
 
     /// Sets or deletes a number in the `meta` table.

@@ -11,7 +11,7 @@ use fjall::{AbstractTree, KeyspaceCreateOptions, PersistMode, Readable};
 use lsm_tree::Memtable;
 use parking_lot::Mutex;
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
@@ -44,6 +44,9 @@ const USER_BLOCK_BYTES: u32 = 16 << 10;
 const EARLY_FLUSH_DIVISOR: u64 = 4;
 /// The key of an empty record in the `meta` table, which [`FjallEngine::reclaim_space`] writes.
 const RELEASE_KEY: &[u8] = b"release";
+
+/// [`FjallEngine::ingest_segment`] calls its check after this many bytes, which take a few milliseconds.
+const CHECK_INTERVAL_BYTES: u64 = 256 << 10;
 
 /// Returns the options with which the tables of shards are created. fjall persists them and ignores later changes.
 fn shard_table_options() -> KeyspaceCreateOptions {
@@ -127,8 +130,46 @@ impl FjallEngine {
 
 /// The operations of a [`super::StorageEngine`] that concern one database.
 impl FjallEngine {
-    pub(super) fn snapshot(&self) -> Box<dyn EngineSnapshot> {
-        Box::new(FjallSnapshot { snapshot: self.database.snapshot(), tables: self.tables.clone() })
+    pub(super) fn snapshot(&self) -> FjallSnapshot {
+        FjallSnapshot { snapshot: self.database.snapshot(), tables: self.tables.clone() }
+    }
+
+    /// Copies about a memtable's worth of `source` from the key `from` on, straight into durable table files. Returns
+    /// the first key that it has left, if any. This database must not have any of the keys.
+    pub(super) fn ingest_segment(
+        &self,
+        source: &FjallSnapshot,
+        table: TableKind,
+        from: Vec<u8>,
+        check: &dyn Fn() -> io::Result<()>,
+    ) -> Result<Option<Vec<u8>>> {
+        check()?;
+        let start = if from.is_empty() { Bound::Unbounded } else { Bound::Included(from) };
+        let range: KeyRange = (start, Bound::Unbounded);
+        let mut records = source.snapshot.range(source.tables.table(table), range).peekable();
+        if records.peek().is_none() {
+            return Ok(None);
+        }
+
+        let mut ingestion = self.tables.table(table).start_ingestion()?;
+        let mut copied_bytes = 0;
+        let mut checked_bytes = 0;
+        let mut next_key = None;
+        for guard in records {
+            let (key, value) = guard.into_inner()?;
+            if copied_bytes >= self.memtable_bytes {
+                next_key = Some(key.to_vec());
+                break;
+            }
+            if copied_bytes - checked_bytes >= CHECK_INTERVAL_BYTES {
+                check()?;
+                checked_bytes = copied_bytes;
+            }
+            copied_bytes += (key.len() + value.len()) as u64;
+            ingestion.write(key, value)?;
+        }
+        ingestion.finish()?;
+        Ok(next_key)
     }
 
     pub(super) fn commit(&self, table: TableKind, writes: Vec<RecordWrite>) -> Result<()> {
@@ -169,13 +210,20 @@ impl FjallEngine {
         let sealed: Vec<_> = self.sealed_memtables.lock().iter().filter_map(Weak::upgrade).collect();
         Ok(StoreUsage {
             disk_bytes: self.database.disk_space()?,
+            deleted_bytes: deleted_bytes(&self.tables.users) + deleted_bytes(&self.tables.items),
             memtable_bytes: active.chain(sealed).map(|memtable| memtable.size()).sum(),
             cache_bytes: self.database.cache_size(),
         })
     }
 }
 
-struct FjallSnapshot {
+/// Estimates the size of a table's tombstones and deleted records, from the average size of its entries.
+fn deleted_bytes(table: &fjall::Keyspace) -> u64 {
+    let entry_count = (table.approximate_len() as u64).max(1);
+    table.disk_space() / entry_count * (2 * table.tree.tombstone_count()).min(entry_count)
+}
+
+pub(super) struct FjallSnapshot {
     snapshot: fjall::Snapshot,
     tables: FjallTables,
 }

@@ -5,25 +5,27 @@
 //! such as `state`, and later ones are in `state.1`, `state.2` and so on. The file `state.generation` names the active
 //! one, and replacing that file is the commit point of a rewrite. A start deletes all other generations.
 //!
-//! A rewrite copies the records in key order, one chunk at a time, and commits wait only for the current chunk. A
-//! commit to a key that has already been copied goes to both databases. Memory use therefore depends neither on the
-//! size of the store nor on the rate of writes.
+//! A rewrite copies the records in key order straight into table files, one segment at a time and each from a new
+//! snapshot. It collects the commits meanwhile, and repeats in the copy those to keys that it has already passed.
+//! Commits wait only for the final switch, and memory use does not depend on the size of the store.
 
-use super::disk::FjallEngine;
+use super::disk::{FjallEngine, FjallSnapshot};
 use super::{EngineSnapshot, KeyRange, RecordVisitor, RecordWrite, Result, StorageEngine, StoreUsage, TableKind};
 use crate::corruption::{self, CorruptionKind};
 use crate::options::StoreOptions;
 use bytes::Bytes;
 use docent_runtime::disk::{RealDisk, atomic_file};
-use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
-use std::ops::{Bound, ControlFlow};
+use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::{fs, io};
 
-/// The size of the keys and values in one chunk of a rewrite. Copying it delays commits by a few milliseconds.
-const CHUNK_BYTES: usize = 256 << 10;
+/// A rewrite repeats the commits that it has missed once they have this size, or else at its end. Repeating them makes
+/// the new files overlap, which causes compactions.
+const MAX_MISSED_BYTES: usize = 8 << 20;
 
 /// A [`StorageEngine`] on fjall that supports [`StorageEngine::rewrite`].
 pub(crate) struct GenerationalEngine {
@@ -31,8 +33,8 @@ pub(crate) struct GenerationalEngine {
     dir: PathBuf,
     options: StoreOptions,
     active: RwLock<Generation>,
-    /// The rewrite in progress. Commits share this lock, and a rewrite takes it exclusively for each chunk.
-    rewrite: RwLock<Option<Rewrite>>,
+    /// The commits since the last snapshot of the rewrite in progress. Commits share the outer lock.
+    recent_writes: RwLock<Option<Mutex<CollectedWrites>>>,
     /// The replaced generations whose files still exist. The lock also keeps two rewrites from overlapping.
     replaced: Mutex<Vec<ReplacedGeneration>>,
 }
@@ -52,46 +54,22 @@ struct ReplacedGeneration {
     is_revoked: Arc<AtomicBool>,
 }
 
-struct Rewrite {
-    target: FjallEngine,
-    /// The first record that has not been copied, or `None` once all have been.
-    next: Option<(TableKind, Vec<u8>)>,
-    /// The first error of a commit to the target, which ends the rewrite but does not fail the commit.
-    failure: OnceLock<String>,
-}
+/// The last write to each of some keys.
+#[derive(Default)]
+struct CollectedWrites(BTreeMap<(TableKind, Vec<u8>), Option<Bytes>>);
 
-impl Rewrite {
-    fn forward(&self, table: TableKind, writes: &[RecordWrite]) {
-        let copied: Vec<RecordWrite> = writes.iter().filter(|(key, _)| self.is_copied(table, key)).cloned().collect();
-        if let Err(error) = self.target.commit(table, copied) {
-            self.failure.get_or_init(|| error.to_string());
+impl CollectedWrites {
+    fn size_bytes(&self) -> usize {
+        self.0.iter().map(|((_, key), value)| key.len() + value.as_ref().map_or(0, Bytes::len)).sum()
+    }
+
+    /// Commits the writes to `target`, and forgets them.
+    fn move_to(&mut self, target: &FjallEngine) -> Result<()> {
+        for table in TableKind::ALL.into_iter().rev() {
+            let writes = self.0.split_off(&(table, Vec::new()));
+            target.commit(table, writes.into_iter().map(|((_, key), value)| (key, value)).collect())?;
         }
-    }
-
-    fn is_copied(&self, table: TableKind, key: &[u8]) -> bool {
-        self.next.as_ref().is_none_or(|(next_table, next_key)| (table, key) < (*next_table, next_key.as_slice()))
-    }
-
-    /// Copies the next chunk of `source`, and returns false if there was none.
-    fn copy_chunk(&mut self, source: &FjallEngine) -> Result<bool> {
-        let Some((table, from)) = self.next.take() else { return Ok(false) };
-        let next_table = TableKind::ALL.into_iter().find(|other| *other > table);
-        self.next = next_table.map(|next_table| (next_table, Vec::new()));
-
-        let mut writes = Vec::new();
-        let mut bytes = 0;
-        let start = if from.is_empty() { Bound::Unbounded } else { Bound::Included(from) };
-        source.snapshot().scan(table, (start, Bound::Unbounded), &mut |key, value| {
-            if bytes >= CHUNK_BYTES {
-                self.next = Some((table, key.to_vec()));
-                return ControlFlow::Break(());
-            }
-            bytes += key.len() + value.len();
-            writes.push((key.to_vec(), Some(Bytes::copy_from_slice(value))));
-            ControlFlow::Continue(())
-        })?;
-        self.target.commit(table, writes)?;
-        Ok(true)
+        Ok(())
     }
 }
 
@@ -158,7 +136,7 @@ impl GenerationalEngine {
             dir: dir.to_owned(),
             options: options.clone(),
             active: RwLock::new(Generation { number, database, is_revoked: Arc::default() }),
-            rewrite: RwLock::default(),
+            recent_writes: RwLock::default(),
             replaced: Mutex::default(),
         })
     }
@@ -167,33 +145,46 @@ impl GenerationalEngine {
         self.active.read().database.clone()
     }
 
-    /// Fills generation `number` and makes it the active one. Returns the generation that it replaces.
-    fn build_generation(&self, number: u64, check: &dyn Fn() -> io::Result<()>) -> Result<Generation> {
-        let no_rewrite_error = || io::Error::other("the rewrite has ended");
-        let source = self.database();
-        let target = FjallEngine::open(&generation_dir(&self.dir, number), &self.options)?;
-        let next = Some((TableKind::Meta, Vec::new()));
-        *self.rewrite.write() = Some(Rewrite { target, next, failure: OnceLock::new() });
+    /// Returns a snapshot and the commits between the previous one and it, and collects those that follow.
+    fn next_rewrite_snapshot(&self) -> (FjallSnapshot, CollectedWrites) {
+        let mut recent_writes = self.recent_writes.write();
+        let writes = recent_writes.replace(Mutex::default()).unwrap_or_default().into_inner();
+        (self.database().snapshot(), writes)
+    }
 
-        loop {
-            check()?;
-            let mut rewrite = self.rewrite.write();
-            let has_copied = rewrite.as_mut().ok_or_else(no_rewrite_error)?.copy_chunk(&source)?;
-            // Waiting commits go first. Otherwise this loop could take the lock again and again.
-            RwLockWriteGuard::unlock_fair(rewrite);
-            if !has_copied {
-                break;
+    /// Copies all records into `target`, which then lacks only the commits in `recent_writes`.
+    fn copy_records(&self, target: &FjallEngine, check: &dyn Fn() -> io::Result<()>) -> Result<()> {
+        let (mut snapshot, mut missed) = self.next_rewrite_snapshot();
+        for table in TableKind::ALL {
+            let mut next_key = Some(Vec::new());
+            while let Some(from) = next_key {
+                next_key = target.ingest_segment(&snapshot, table, from, check)?;
+                let (next_snapshot, mut writes) = self.next_rewrite_snapshot();
+                snapshot = next_snapshot;
+                // The keys that are still to be copied have their new values in the new snapshot.
+                writes.0.retain(|(written_table, key), _| match &next_key {
+                    Some(next_key) => (*written_table, key) < (table, next_key),
+                    None => *written_table <= table,
+                });
+                missed.0.append(&mut writes.0);
+                if missed.size_bytes() >= MAX_MISSED_BYTES {
+                    missed.move_to(target)?;
+                }
             }
         }
+        missed.move_to(target)
+    }
+
+    /// Fills generation `number` and makes it the active one. Returns the generation that it replaces.
+    fn build_generation(&self, number: u64, check: &dyn Fn() -> io::Result<()>) -> Result<Generation> {
+        let target = FjallEngine::open(&generation_dir(&self.dir, number), &self.options)?;
+        self.copy_records(&target, check)?;
         // Most of the data is synced while commits continue, which keeps the final pause short.
-        self.rewrite.read().as_ref().ok_or_else(no_rewrite_error)?.target.sync()?;
+        target.sync()?;
         sync_parent_dir(&self.dir)?;
 
-        let mut commits_paused = self.rewrite.write();
-        let Rewrite { target, failure, .. } = commits_paused.take().ok_or_else(no_rewrite_error)?;
-        if let Some(failure) = failure.get() {
-            return Err(io::Error::other(format!("a write to the new copy failed: {failure}")).into());
-        }
+        let mut commits_paused = self.recent_writes.write();
+        commits_paused.take().unwrap_or_default().into_inner().move_to(&target)?;
         target.sync()?;
         atomic_file::write_without_dir_sync(&RealDisk, &generation_file(&self.dir), format!("{number}\n").as_bytes())?;
         // The file has been replaced, so the switch must happen even if this fails. The old generation is not deleted
@@ -209,13 +200,13 @@ impl GenerationalEngine {
 impl StorageEngine for GenerationalEngine {
     fn snapshot(&self) -> Box<dyn EngineSnapshot> {
         let Generation { database, is_revoked, .. } = self.active.read().clone();
-        Box::new(GenerationSnapshot { tables: database.snapshot(), is_revoked, _database: Some(database) })
+        Box::new(GenerationSnapshot { tables: Box::new(database.snapshot()), is_revoked, _database: Some(database) })
     }
 
     fn commit(&self, table: TableKind, writes: Vec<RecordWrite>) -> Result<()> {
-        let rewrite = self.rewrite.read();
-        if let Some(rewrite) = rewrite.as_ref() {
-            rewrite.forward(table, &writes);
+        let recent_writes = self.recent_writes.read();
+        if let Some(recent_writes) = recent_writes.as_ref() {
+            recent_writes.lock().0.extend(writes.iter().map(|(key, value)| ((table, key.clone()), value.clone())));
         }
         self.database().commit(table, writes)
     }
@@ -246,9 +237,7 @@ impl StorageEngine for GenerationalEngine {
                 Ok(())
             }
             Err(error) => {
-                // Closing the database waits for its threads, so it happens after the lock is released.
-                let abandoned = self.rewrite.write().take();
-                drop(abandoned);
+                *self.recent_writes.write() = None;
                 remove_generation(&self.dir, number)?;
                 Err(error)
             }

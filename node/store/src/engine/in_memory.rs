@@ -236,7 +236,7 @@ impl StorageEngine for InMemoryEngine {
         let table_bytes =
             |records: &InMemoryTable| records.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
         let memtable_bytes = TableKind::ALL.into_iter().map(|table| table_bytes(tables.table(table))).sum();
-        Ok(StoreUsage { disk_bytes: 0, memtable_bytes, cache_bytes: 0 })
+        Ok(StoreUsage { disk_bytes: 0, deleted_bytes: 0, memtable_bytes, cache_bytes: 0 })
     }
 }
 

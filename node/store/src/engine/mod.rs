@@ -106,6 +106,8 @@ pub(crate) trait EngineSnapshot: Send + Sync {
 pub struct StoreUsage {
     /// The size of the tables and journals on disk.
     pub disk_bytes: u64,
+    /// An estimate of how much of that is tombstones and the records that they have deleted.
+    pub deleted_bytes: u64,
     /// The size of the memtables (write buffers) in memory.
     pub memtable_bytes: u64,
     /// The size of the cached blocks in memory.

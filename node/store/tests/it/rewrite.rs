@@ -5,6 +5,7 @@ use docent_shard::{StateView, WriteBatch};
 use docent_store::{ShardStore, file_decoder};
 use std::cell::Cell;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 const SECRET: &[u8] = b"planted-planted-planted-planted-value";
@@ -143,4 +144,45 @@ fn a_pinned_view_keeps_the_replaced_files_until_it_is_revoked() {
     assert!(!dir.exists());
     assert!(pinned.get(&key(7)).unwrap_err().message.contains("purge"));
     assert!(store.failure().is_none(), "a revoked view must not count as corruption");
+}
+
+/// Returns the space that the files under `dir` take, without the holes of sparse ones.
+fn allocated_bytes(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    entries
+        .map(|path| if path.is_dir() { allocated_bytes(&path) } else { path.metadata().unwrap().blocks() * 512 })
+        .sum()
+}
+
+#[test]
+fn a_burst_calls_for_one_rewrite_once_it_has_ended_and_small_writes_for_none() {
+    let root = tempfile::tempdir().unwrap();
+    let store = open(&root.path().join("state"));
+    let users = store.shard(shard(0)).unwrap();
+    let rewrite_at_rest = || {
+        assert!(!store.is_rewrite_due().unwrap(), "the burst may still be running");
+        users.commit(batch(&[(b"small", b"write")]), b"small").unwrap();
+        assert!(store.is_rewrite_due().unwrap());
+        store.rewrite(&|| Ok(())).unwrap();
+        assert!(store.remove_replaced_files(false).unwrap());
+        assert!(!store.is_rewrite_due().unwrap());
+    };
+    for number in 0..3_000 {
+        users.commit(batch(&[(&key(number), &[number as u8; 4_000])]), b"filled").unwrap();
+    }
+    rewrite_at_rest();
+    assert!(allocated_bytes(root.path()) < 4 << 20, "only the compressed tables should remain");
+
+    // These writes are tiny, unlike the records that they make obsolete.
+    for number in 0..3_000 {
+        delete(&users, &key(number));
+    }
+    assert!(users.commit_volume().replaced_bytes.abs_diff(12_000_000) < 1_000_000);
+    rewrite_at_rest();
+    assert_eq!(store.usage().unwrap().deleted_bytes, 0);
+
+    for _ in 0..300 {
+        users.commit(batch(&[(b"small", b"write")]), b"small").unwrap();
+        assert!(!store.is_rewrite_due().unwrap());
+    }
 }

@@ -17,6 +17,11 @@ use std::time::Duration;
 
 /// The time constant with which events stop counting as recent.
 const RECENT_EVENT_LIFETIME: Duration = Duration::from_secs(15 * 60);
+/// At most this many events a second count as recent for each user shard. An import then ends before it looks like
+/// lasting load, unless it is so large that its size calls for a split.
+const MAX_COUNTED_EVENTS_PER_SECOND: f64 = 2_000.0;
+/// Events above that rate count later for up to this long, so that a load that arrives in batches counts in full.
+const MAX_COUNTING_DELAY: Duration = Duration::from_secs(60);
 
 /// The leader's observations, timestamped with its monotonic clock.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +77,8 @@ struct RecentEventCounter {
     total_count: u64,
     /// The growth of the total, with exponential decay.
     recent_count: f64,
+    /// The growth that waits to be counted, because of [`MAX_COUNTED_EVENTS_PER_SECOND`].
+    delayed_count: f64,
     observed_at: Duration,
 }
 
@@ -276,7 +283,7 @@ impl LivenessTracker {
     }
 
     /// Like [`LivenessTracker::shard_size`], but without the events that have expired or were deleted. For a user
-    /// shard, that is unknown until its leader has taken a sample, and before the upgrade to format 35 is finalized.
+    /// shard, that is unknown until its leader has taken a sample.
     pub(crate) fn stored_size(&self, shard: ShardId) -> Option<u64> {
         let size = self.shard_size(shard)?;
         match shard.keyspace {
@@ -315,8 +322,9 @@ impl LivenessTracker {
         self.last_queried.get(&collection).map(|time| now.saturating_sub(*time))
     }
 
-    /// Records a user shard's event count, as reported by its leader.
-    pub fn record_event_count(&mut self, shard: ShardId, events: u64) {
+    /// Records a user shard's event count, as if a heartbeat had reported it.
+    #[cfg(test)]
+    pub(crate) fn record_event_count(&mut self, shard: ShardId, events: u64) {
         self.shard_sizes.insert(shard, events);
     }
 
@@ -400,11 +408,17 @@ impl LivenessTracker {
         self.event_loads.retain(|id, _| metadata.collections.get(*id).is_some());
         for collection in metadata.collections.active() {
             let Some(total_count) = self.total_event_count(collection) else { continue };
-            let first_load = RecentEventCounter { total_count, recent_count: 0.0, observed_at: now };
+            let first_load =
+                RecentEventCounter { total_count, recent_count: 0.0, delayed_count: 0.0, observed_at: now };
             let load = self.event_loads.entry(collection.id).or_insert(first_load);
             let elapsed = now.saturating_sub(load.observed_at);
             load.recent_count *= (-elapsed.div_duration_f64(RECENT_EVENT_LIFETIME)).exp();
-            load.recent_count += total_count.saturating_sub(load.total_count) as f64;
+            let max_rate =
+                MAX_COUNTED_EVENTS_PER_SECOND * collection.shards_in_keyspace(Keyspace::Users).count() as f64;
+            let new_count = load.delayed_count + total_count.saturating_sub(load.total_count) as f64;
+            let counted = new_count.min(max_rate * elapsed.as_secs_f64());
+            load.recent_count += counted;
+            load.delayed_count = (new_count - counted).min(max_rate * MAX_COUNTING_DELAY.as_secs_f64());
             // A shard's new leader may briefly report less than the old one did.
             load.total_count = load.total_count.max(total_count);
             load.observed_at = now;

@@ -145,7 +145,7 @@ impl Default for CoordinatorSettings {
             moves_in_flight_max: 2,
             repair_after_ms: 300_000,
             auto_balance: true,
-            split_advice_events: 20_000_000,
+            split_advice_events: 80_000_000,
             split_advice_items: 500_000,
             purge_interval_s: 86_400,
             backup_interval_s: 0,

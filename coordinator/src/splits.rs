@@ -19,7 +19,7 @@ const USER_SHARDS_PER_NODE: usize = 2;
 const MIN_EVENTS_TO_SPREAD: u64 = 10_000;
 /// This many user shards spread the work over the nodes and processors of a small cluster.
 pub(crate) const SPREAD_USER_SHARDS: u16 = 8;
-/// A shard with this many recent events is busy. A large import has them, and so do about 1,100 events a second.
+/// A shard with this many recent events is busy. That takes over 1,100 events a second, for at least 11 minutes.
 const MIN_RECENT_EVENTS_OF_BUSY_SHARD: u64 = 1_000_000;
 /// Shards of this size are split until each node can lead one, because a job reads a shard's users on its leader.
 const MIN_EVENTS_TO_SPREAD_TRAINING: u64 = 5_000_000;

@@ -159,6 +159,24 @@ fn few_user_shards_split_early_under_load_and_otherwise_only_for_training() {
 }
 
 #[test]
+fn an_import_is_no_load_but_the_same_events_in_a_batch_each_minute_are() {
+    let policy = PlannerPolicy { split_advice_events: 20_000_000, ..policy() };
+    let log = MetadataFixture::with_nodes(3);
+    for (events_per_minute, is_due) in [(4_000_000, false), (800_000, false), (100_000, true)] {
+        let mut liveness = LivenessTracker::default();
+        let mut was_due = false;
+        for second in 0..3_600 {
+            let events = (second / 60 * events_per_minute).min(4_000_000);
+            let sizes: Vec<_> = log.collection().shards.keys().map(|shard| (*shard, events)).collect();
+            report_sizes(&mut liveness, &sizes);
+            liveness.observe_metadata(log.state.metadata(), Duration::from_secs(second));
+            was_due |= automatic_split(&policy, log.state.metadata(), log.collection(), &liveness).is_some();
+        }
+        assert_eq!(was_due, is_due, "{events_per_minute} events a minute");
+    }
+}
+
+#[test]
 fn events_that_are_no_longer_stored_cause_neither_a_split_nor_advice() {
     let log = MetadataFixture::with_nodes(3);
     let for_each_shard = |count: u64| Vec::from_iter(log.collection().shards.keys().map(|shard| (*shard, count)));

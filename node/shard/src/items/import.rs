@@ -5,6 +5,7 @@
 //! hash, so it does not destroy later writes. A write of the same value is recorded as a confirmation.
 
 mod confirmations;
+mod slot_index;
 pub mod store_rows;
 mod stubs;
 
@@ -29,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use store_rows::StoreRowId;
 
-/// One undo command stops at the latest after this many slots.
+/// One undo command stops at the latest after it has read this many slots.
 const MAX_SLOTS_PER_UNDO: u16 = 256;
 
 /// Returns the expiry that marks an item as missing from a file of the whole catalog: the earliest that is valid with
@@ -325,11 +326,13 @@ impl ItemShard {
         options: UpdateOptions,
         import_id: Option<u32>,
         tracks_listing: bool,
+        indexes_slots: bool,
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut outcome = UpdateOutcome::default();
         let mut effects = ApplyEffects::default();
         // An item is listed once however many lines change it, because a copy for each line could be very large.
         let mut changed: BTreeMap<ItemId, ItemRecord> = BTreeMap::new();
+        let mut written_slots = BTreeSet::new();
         let mut bytes_read = 0;
         for (index, ItemUpdate { item_id, mut change, take_down }) in (0..).zip(updates) {
             if bytes_read > MAX_COMMAND_READ_BYTES {
@@ -366,7 +369,10 @@ impl ItemShard {
                 bytes_read += encoded_len(&stored);
                 match stored.with_change(&id, row_change, options.replace, import_id) {
                     Ok(record) if record == stored => {}
-                    Ok(record) => self.put_store_record(tx, &mut effects, id, record),
+                    Ok(record) => {
+                        self.put_store_record(tx, &mut effects, id, record);
+                        written_slots.insert(self.hasher.slot(item_id.as_str()).0);
+                    }
                     Err(error) => {
                         outcome.rejected.push(RejectedUpdate { index, error });
                         continue;
@@ -401,6 +407,7 @@ impl ItemShard {
                 let has_confirmed = stated.is_some_and(|stated| undo_log.confirm(confirming_id, &stated, &after.item));
                 if changing_import.is_some() || has_confirmed {
                     self.put_undo_record(tx, &item_id, &undo_log);
+                    written_slots.insert(self.hasher.slot(item_id.as_str()).0);
                 }
             }
             if !is_changed {
@@ -413,6 +420,9 @@ impl ItemShard {
             }
             tx.put(self.key(RecordKind::Item, &item_id), encode(&after));
             changed.insert(item_id, after);
+        }
+        if let Some(import_id) = import_id {
+            slot_index::record_import(tx, import_id, written_slots, indexes_slots)?;
         }
         let items_upserted = changed.into_values().map(to_item_state).collect();
         Ok((ItemOutcome::Updated(outcome), ApplyEffects { items_upserted, ..effects }))
@@ -430,8 +440,14 @@ impl ItemShard {
         let mut effects = ApplyEffects::default();
         let mut item_ids = Vec::new();
         let mut bytes_read = 0;
-        let end = slots.end.min(slots.first.saturating_add(MAX_SLOTS_PER_UNDO));
-        while progress.next_slot < end && bytes_read < MAX_COMMAND_READ_BYTES {
+        let mut slots_read = 0;
+        let must_read = slot_index::slots_to_undo(tx, import_id)?;
+        while progress.next_slot < slots.end && slots_read < MAX_SLOTS_PER_UNDO && bytes_read < MAX_COMMAND_READ_BYTES {
+            if !must_read(Slot(progress.next_slot)) {
+                progress.next_slot += 1;
+                continue;
+            }
+            slots_read += 1;
             let prefix = key::prefix(Slot(progress.next_slot), RecordKind::ImportUndo);
             tx.scan_prefix(&prefix, &mut |key, value| {
                 bytes_read += key.len() + value.len();

@@ -109,8 +109,8 @@ impl ItemShard {
                 let items = items.into_iter().map(|state| (state.item, state.is_taken_down));
                 self.put_items(tx, items, restore_deleted)
             }
-            ItemCommand::ImportUpdates { updates, options, import, tracks_listing } => {
-                self.import_updates(tx, updates, options, import, tracks_listing)
+            ItemCommand::ImportUpdates { updates, options, import, tracks_listing, indexes_slots } => {
+                self.import_updates(tx, updates, options, import, tracks_listing, indexes_slots)
             }
             ItemCommand::UndoImport { import, slots, is_dry_run, product_attribute } => {
                 self.undo_import(tx, import, slots, is_dry_run, product_attribute.as_deref())

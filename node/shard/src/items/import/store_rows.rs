@@ -23,7 +23,7 @@ use std::ops::ControlFlow;
 pub struct StoreRecord {
     /// Without [`STORE_CODE`], the row was removed, and the record remains only for an undo.
     attributes: BTreeMap<String, String>,
-    undo_log: UndoRecord,
+    pub(super) undo_log: UndoRecord,
 }
 
 /// Identifies a row within a collection.

@@ -1,14 +1,16 @@
-//! Converts events losslessly in both directions. The gateway, not this module, fills in the fields that a client may
-//! omit.
+//! Converts events in both directions, in the form in which clients see them. The gateway, not this module, fills in the
+//! fields that a client may omit, and reads the reserved keys of a context.
 
 use super::absent_if_empty;
 use crate::v1;
-use docent_types::event::Event;
+use docent_types::event::{Event, EventKind};
+use docent_types::event_source::Origin;
 use docent_types::{Error, EventId, ItemId, UserId};
 use std::sync::Arc;
 
 impl From<Event> for v1::Event {
-    fn from(event: Event) -> v1::Event {
+    fn from(mut event: Event) -> v1::Event {
+        event.present_source();
         v1::Event {
             event_id: event.event_id.into(),
             user_id: event.user_id.into(),
@@ -42,6 +44,8 @@ impl TryFrom<v1::Event> for Event {
             position: event.position,
             context: event.context,
             import: (event.import != 0).then_some(event.import),
+            origin: Origin::default(),
+            kind: EventKind::Action,
         })
     }
 }
@@ -65,6 +69,8 @@ mod tests {
             position: Some(1),
             context: BTreeMap::from([("device".to_owned(), "phone".to_owned())]),
             import: Some(3),
+            origin: Origin::default(),
+            kind: EventKind::Action,
         };
         let bare = Event {
             value: None,

@@ -12,8 +12,7 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shar
 use docent_runtime::Deadline;
 use docent_types::command::UserCommand;
 use docent_types::experiment::ORDER_ID_KEY;
-use docent_types::order_line::ORDER_SESSION_KEY;
-use docent_types::order_owner::{NamedOrder, ORDER_OWNERS_FORMAT, OrderHint, OrderKey};
+use docent_types::order_owner::{NamedOrder, OrderHint, OrderKey};
 use docent_types::{Keyspace, Result, UserId};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,9 +128,6 @@ pub fn register_before_erasure<'a>(gateway: &'a Gateway, user_id: &'a UserId, de
 
 async fn register_stored_orders(gateway: &Gateway, user_id: &UserId, deadline: Deadline) -> Result<()> {
     let view = gateway.metadata_view()?;
-    if view.cluster_metadata.format() < ORDER_OWNERS_FORMAT {
-        return Ok(());
-    }
     let users = UserAccess::new(gateway);
     let Some(user) = users.read_user(user_id, deadline).await? else { return Ok(()) };
     let account_id = user.merged_into.as_ref().unwrap_or(user_id);
@@ -143,7 +139,7 @@ async fn register_stored_orders(gateway: &Gateway, user_id: &UserId, deadline: D
             if let Some(order_id) = event.context.get(ORDER_ID_KEY)
                 && let Ok(session_id) = gateway.id_translator().pseudonymize_session_id(order_id)
             {
-                event.context.insert(ORDER_SESSION_KEY.to_owned(), session_id.to_string());
+                event.kind.change_order(|line| line.order_session = Some(session_id.to_string()));
             }
             if let Some(order) = NamedOrder::from_event(&event) {
                 hints.insert(view.hasher().order_hint(order, account_id.as_str()));

@@ -2,8 +2,9 @@
 
 use crate::data::events::{EventResult, IngestOutcome};
 use docent_types::event::Event;
-use docent_types::schema::Schema;
-use std::collections::BTreeMap;
+use docent_types::schema::{EventType, Schema};
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A warning about the events of one type in a batch.
@@ -46,17 +47,31 @@ impl FlaggedEvents {
     /// Checks the events, which are paired with their indexes in the batch, against the schema.
     pub(crate) fn from_events(schema: &Schema, events: &[(usize, Event)]) -> FlaggedEvents {
         let mut flagged = Vec::new();
-        for (batch_index, event) in events {
-            if let Some(kind) = check_event(schema, &event.event_type, event.value, event.timestamp_ms) {
-                flagged.push(FlaggedEvent { batch_index: *batch_index, event_type: event.event_type.clone(), kind });
+        for run in events.chunk_by(|(_, a), (_, b)| a.event_type == b.event_type) {
+            let checker = TypeChecker::new(schema, &run[0].1.event_type);
+            for (batch_index, event) in run {
+                if let Some(kind) = checker.check(event.value, event.timestamp_ms) {
+                    flagged.push(FlaggedEvent {
+                        batch_index: *batch_index,
+                        event_type: event.event_type.clone(),
+                        kind,
+                    });
+                }
             }
         }
         FlaggedEvents(flagged)
     }
 
-    /// Returns the type of each event whose type the schema does not declare.
-    pub(crate) fn undeclared_types(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(|event| event.kind == EventWarningKind::UndeclaredType).map(|event| &*event.event_type)
+    /// Returns the types that the schema does not declare.
+    pub(crate) fn undeclared_types(&self) -> BTreeSet<&str> {
+        let mut types = BTreeSet::new();
+        types.extend(
+            self.0
+                .iter()
+                .filter(|event| event.kind == EventWarningKind::UndeclaredType)
+                .map(|event| &*event.event_type),
+        );
+        types
     }
 
     /// Returns one warning for each event type and kind of problem, counting only the events that are now stored.
@@ -85,18 +100,42 @@ pub fn check_event(
     value: Option<f32>,
     timestamp_ms: i64,
 ) -> Option<EventWarningKind> {
-    let Some(event_type) = schema.types.get(type_name) else {
-        return Some(EventWarningKind::UndeclaredType);
-    };
-    match value {
-        None if event_type.is_conditional() => Some(EventWarningKind::MissingValue),
-        Some(value) if event_type.scale.is_some_and(|scale| !scale.contains(value)) => {
-            Some(EventWarningKind::OutsideScale)
+    TypeChecker::new(schema, type_name).check(value, timestamp_ms)
+}
+
+/// Checks events of one type, which it looks up once.
+struct TypeChecker<'a> {
+    schema: &'a Schema,
+    name: &'a str,
+    declared: Option<&'a EventType>,
+    ignores_values: OnceCell<bool>,
+}
+
+impl<'a> TypeChecker<'a> {
+    fn new(schema: &'a Schema, name: &'a str) -> TypeChecker<'a> {
+        TypeChecker { schema, name, declared: schema.types.get(name), ignores_values: OnceCell::new() }
+    }
+
+    fn ignores_values(&self) -> bool {
+        *self.ignores_values.get_or_init(|| self.schema.ignores_consumed_amount(self.name))
+    }
+
+    fn check(&self, value: Option<f32>, timestamp_ms: i64) -> Option<EventWarningKind> {
+        let Some(event_type) = self.declared else {
+            return Some(EventWarningKind::UndeclaredType);
+        };
+        match value {
+            None if event_type.is_conditional() => Some(EventWarningKind::MissingValue),
+            Some(value) if event_type.scale.is_some_and(|scale| !scale.contains(value)) => {
+                Some(EventWarningKind::OutsideScale)
+            }
+            _ if (1..MIN_PLAUSIBLE_TIMESTAMP_MS).contains(&timestamp_ms) => Some(EventWarningKind::TimestampInSeconds),
+            Some(value) if event_type.measure.is_some() && self.schema.is_implausible_share(self.name, value) => {
+                Some(EventWarningKind::ShareTooLarge)
+            }
+            Some(value) if value != 1.0 && self.ignores_values() => Some(EventWarningKind::UnusedValue),
+            _ => None,
         }
-        _ if (1..MIN_PLAUSIBLE_TIMESTAMP_MS).contains(&timestamp_ms) => Some(EventWarningKind::TimestampInSeconds),
-        Some(value) if schema.is_implausible_share(type_name, value) => Some(EventWarningKind::ShareTooLarge),
-        Some(value) if value != 1.0 && schema.ignores_consumed_amount(type_name) => Some(EventWarningKind::UnusedValue),
-        _ => None,
     }
 }
 

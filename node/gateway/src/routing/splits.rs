@@ -95,6 +95,7 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
         ShardRequest::WriteUsers { shard, command } => (shard, owner_of_user_command(view, command)?),
         ShardRequest::WriteItems { shard, command } => (shard, owner_of_item_command(view, command)?),
         ShardRequest::GetUser { shard, user_id }
+        | ShardRequest::GetUserProfile { shard, user_id }
         | ShardRequest::UserEvents { shard, user_id, .. }
         | ShardRequest::ExportUser { shard, user_id, .. }
         | ShardRequest::UserState { shard, user_id, .. }
@@ -131,6 +132,8 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         UserCommand::Append { events, .. }
         | UserCommand::ImportEvents { events }
         | UserCommand::ReplaceEvents { events } => events.iter().map(|event| &event.user_id).collect(),
+        UserCommand::AppendEvents { events, .. } => events.user_ids().collect(),
+        UserCommand::UndoEvents { events } => events.iter().map(|(user_id, _)| user_id).collect(),
         UserCommand::PutProfiles { profiles } => profiles.iter().map(|profile| &profile.user_id).collect(),
         UserCommand::ImportUsers { users, .. } => users.iter().map(|user| &user.user_id).collect(),
         UserCommand::PutVectors { rows, .. } => rows.iter().map(|row| &row.user_id).collect(),
@@ -160,6 +163,7 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         | UserCommand::RestoreDone(_)
         | UserCommand::ImportErasures { .. }
         | UserCommand::ExpireEvents { .. }
+        | UserCommand::FoldEvents(_)
         | UserCommand::RemoveVectors { .. }
         | UserCommand::KeepResults { .. }
         | UserCommand::RegisterOrders(_)

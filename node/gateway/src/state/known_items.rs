@@ -19,7 +19,25 @@ pub const MAX_BYTES_PER_KNOWN_ITEM: usize = 18;
 
 /// Holds 64-bit hashes, which take 9 to 18 bytes each, instead of ids, which take about a hundred. With a million
 /// entries, a new item collides once in 10^13. It then gets its stub later, when its events are first counted.
-type IdHashSet = HashSet<u64, BuildHasherDefault<DefaultHasher>>;
+type IdHashSet = HashSet<u64, BuildHasherDefault<IdentityHasher>>;
+
+/// Uses a key that is a hash already as it is.
+#[derive(Default)]
+struct IdentityHasher(u64);
+
+impl Hasher for IdentityHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.iter().fold(self.0, |hash, byte| hash.rotate_left(8) ^ u64::from(*byte));
+    }
+
+    fn write_u64(&mut self, hash: u64) {
+        self.0 = hash;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
 
 /// The item replicas on the gateway's own node, which are asked about the items that the cache lacks. Otherwise each
 /// gateway would call a leader once for every item of the catalog.

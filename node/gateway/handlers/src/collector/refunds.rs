@@ -11,7 +11,7 @@ use docent_gateway::data::users::UserAccess;
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::id::user_or_visitor;
-use docent_types::order_line::{ORDER_SESSION_KEY, OrderSource};
+use docent_types::order_line::OrderSource;
 use docent_types::schema::Schema;
 use docent_types::{Result, UserId};
 use std::collections::BTreeMap;
@@ -81,7 +81,7 @@ impl CollectorHandlers<'_> {
             let (mut events, next) =
                 UserAccess::new(self.gateway).read_events(&user_id, after, PAGE_EVENTS, deadline).await?;
             events.retain(|event| {
-                let order_session = event.context.get(ORDER_SESSION_KEY).map(String::as_str);
+                let order_session = event.order().and_then(|line| line.order_session.as_deref());
                 order_session == Some(&*order_id) || event.session_id.as_ref() == Some(&order_id)
             });
             events.retain(|event| is_purchase_type(schema, &event.event_type));

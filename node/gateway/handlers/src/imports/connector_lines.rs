@@ -9,10 +9,10 @@ use docent_gateway::identity::pseudonyms::IdTranslator;
 use docent_proto::internal::shard::{ExportKind, ExportPage};
 use docent_proto::v1;
 use docent_security::pseudonym::IdKind;
-use docent_types::connector_mark::{ConnectorMark, MAX_REMOVED_LINES, line_time_ms};
+use docent_types::connector_mark::MAX_REMOVED_LINES;
 use docent_types::event::Event;
 use docent_types::limits::MAX_BATCH_SIZE;
-use docent_types::order_line::REMOVED_KEY;
+use docent_types::order_line::{Removal, Revision};
 use docent_types::{Error, Keyspace, Result};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
@@ -59,15 +59,14 @@ async fn scan_page(
     let mut lines = Vec::new();
     let mut removals = Vec::new();
     for event in events {
-        let Some(mark) = ConnectorMark::read(&event.context) else { continue };
+        let Some(mark) = event.revision().and_then(Revision::connector_mark) else { continue };
         if mark.connector_id != connector_id || event.has_browser_mark() {
             continue;
         }
         if removed_keys.contains(&mark.line_key) {
             removals.push(to_removal(event, &mut ids)?);
         } else {
-            let time_ms = line_time_ms(&event.context, event.timestamp_ms);
-            lines.push(v1::ConnectorLine { key: mark.line_key, time_ms });
+            lines.push(v1::ConnectorLine { key: mark.line_key, time_ms: event.line_time_ms() });
         }
     }
     for batch in removals.chunks(MAX_BATCH_SIZE) {
@@ -81,8 +80,8 @@ async fn scan_page(
 
 /// Returns what a client would send to remove a stored line. Unlike a deletion, that lets the line come back.
 fn to_removal(mut event: Event, ids: &mut IdTranslator) -> Result<EventInput> {
+    event.kind.change_order(|line| line.removal = Some(Removal::Deleted));
     event.present_source();
-    event.context.insert(REMOVED_KEY.to_owned(), String::new());
     Ok(EventInput {
         event_id: Some(ids.reveal(IdKind::Event, event.event_id.as_str())?),
         user_id: ids.reveal(IdKind::User, event.user_id.as_str())?,

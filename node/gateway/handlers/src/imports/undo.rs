@@ -4,29 +4,29 @@
 //! client's cursor, so any node can run the next step, and every step can be repeated.
 
 use super::ImportHandlers;
-use crate::event_deleter::EventDeleter;
+use crate::event_deleter::{EventDeleter, StoredEventIds};
 use docent_api::imports::{UndoCounts, UndoImportProgress, UndoImportRequest};
 use docent_api::operations::Operation;
 use docent_api::text::pluralize;
+use docent_gateway::Gateway;
 use docent_gateway::data::export::{ShardExporter, unexpected_page_error};
 use docent_gateway::data::list_cursor::ListCursorCodec;
 use docent_proto::internal::shard::{ExportKind, ExportPage};
 use docent_runtime::Deadline;
-use docent_types::command::EventSelector;
 use docent_types::event::Event;
 use docent_types::import::{ITEMS_SOURCE_PREFIX, ImportEntry};
 use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SLOTS, Slot};
+use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::time::Duration;
 
-/// How long a step deletes events before it may end in the middle of a shard.
-const MIN_DELETION_TIME: Duration = Duration::from_secs(2);
-/// The number of users whose events are deleted concurrently.
-const CONCURRENT_USERS: usize = 32;
+/// How long a step deletes events before it may end with some left.
+const MIN_STEP_TIME: Duration = Duration::from_secs(2);
+/// How long a step relies on having released an item. The item shards watch a released stub for ten minutes.
+const MAX_RELEASE_AGE: Duration = Duration::from_secs(60);
 
 /// The state of an undo between two requests. All slots before the two given ones are done.
 #[derive(Default, Serialize, Deserialize)]
@@ -34,6 +34,65 @@ struct UndoCursor {
     user_slot: u16,
     item_slot: u16,
     counts: UndoCounts,
+}
+
+/// Deletes the events of one step in batches.
+struct BatchDeleter<'a> {
+    gateway: &'a Gateway,
+    /// The events that wait for the next batch, grouped by user.
+    users: Vec<StoredEventIds>,
+    event_count: usize,
+    /// The items of those events that are still to be released.
+    item_ids: Vec<ItemId>,
+    /// The items that the step has met since `seen_since`, each of which is released once.
+    seen_items: HashSet<ItemId>,
+    seen_since: Duration,
+    /// The time that all batches have taken.
+    deletion_time: Duration,
+}
+
+impl<'a> BatchDeleter<'a> {
+    fn new(gateway: &'a Gateway) -> BatchDeleter<'a> {
+        BatchDeleter {
+            gateway,
+            users: Vec::new(),
+            event_count: 0,
+            item_ids: Vec::new(),
+            seen_items: HashSet::new(),
+            seen_since: gateway.clock().monotonic(),
+            deletion_time: Duration::ZERO,
+        }
+    }
+
+    fn push(&mut self, event: Event) {
+        if self.seen_items.insert(event.item_id.clone()) {
+            self.item_ids.push(event.item_id);
+        }
+        match self.users.last_mut() {
+            Some((user_id, event_ids)) if *user_id == event.user_id => event_ids.push(event.event_id),
+            _ => self.users.push((event.user_id, vec![event.event_id])),
+        }
+        self.event_count += 1;
+    }
+
+    /// Deletes the waiting events, and returns how many of them were still stored.
+    async fn flush(&mut self) -> Result<u64> {
+        if std::mem::take(&mut self.event_count) == 0 {
+            return Ok(0);
+        }
+        let started_at = self.gateway.clock().monotonic();
+        let users = std::mem::take(&mut self.users);
+        let item_ids = std::mem::take(&mut self.item_ids);
+        let deleted_count = EventDeleter::new(self.gateway).undo_stored_events(users, item_ids).await?;
+
+        let now = self.gateway.clock().monotonic();
+        self.deletion_time += now.saturating_sub(started_at);
+        if now.saturating_sub(self.seen_since) > MAX_RELEASE_AGE {
+            self.seen_items.clear();
+            self.seen_since = now;
+        }
+        Ok(deleted_count)
+    }
 }
 
 impl<'a> ImportHandlers<'a> {
@@ -65,7 +124,7 @@ impl<'a> ImportHandlers<'a> {
         };
 
         if cursor.user_slot < SLOTS && !has_only_items {
-            self.undo_events_of_shard(number, &imports, is_dry_run, &mut cursor).await?;
+            self.undo_events(number, &imports, is_dry_run, &mut cursor).await?;
         } else if cursor.item_slot < SLOTS {
             let step = self.undo_item_import(number, cursor.item_slot.into(), is_dry_run).await?;
             cursor.item_slot = step.next_slot;
@@ -95,9 +154,9 @@ impl<'a> ImportHandlers<'a> {
         Ok(UndoImportProgress { next_cursor: Some(cursors.encode(&cursor)), counts: cursor.counts, notes: Vec::new() })
     }
 
-    /// Deletes the import's events in the cursor's shard, and advances the cursor if none are left there. An event
-    /// stays if another import had it too, as [`keeps_shared_events`] decides.
-    async fn undo_events_of_shard(
+    /// Deletes the import's events from the cursor's shard on, and advances the cursor past each shard in which none are
+    /// left. An event stays if another import had it too, as [`keeps_shared_events`] decides.
+    async fn undo_events(
         self,
         number: u32,
         imports: &[ImportEntry],
@@ -105,64 +164,44 @@ impl<'a> ImportHandlers<'a> {
         cursor: &mut UndoCursor,
     ) -> Result<()> {
         self.gateway.principal().authorize(Operation::ExportEvents)?;
-        let view = self.gateway.metadata_view()?;
-        let Some(shard) = view.collection.shard_for_slot(Keyspace::Users, Slot(cursor.user_slot)) else {
-            return Err(Error::new(ErrorKind::Unavailable, "the cluster has no user shards yet"));
-        };
-        let kind = ExportKind::Events { import: Some(number) };
-        let deadline = Deadline::after(Duration::from_millis(self.gateway.settings().export_deadline_ms));
-        let mut pages = ShardExporter::new(self.gateway).export_slots_of(shard.id, kind, None, deadline).await?;
-        let mut ids = self.gateway.with_pseudonyms(true).id_translator();
-
         let clock = self.gateway.clock();
         let step_start = clock.monotonic();
-        let mut deletion_time = Duration::ZERO;
-        while let Some(page) = pages.try_next().await? {
-            let ExportPage::Events(mut events) = page else { return Err(unexpected_page_error()) };
-            events.retain(|event| !event.imports().any(|other| keeps_shared_events(imports, other, number)));
-            if is_dry_run {
-                cursor.counts.deleted_events += events.len() as u64;
-                continue;
-            }
-            for batch in ids.present_events(events)?.chunks(MAX_BATCH_SIZE) {
-                let batch_start = clock.monotonic();
-                let deleted_count = self.undo_batch(batch).await?;
-                cursor.counts.deleted_events += deleted_count;
-                deletion_time += clock.monotonic().saturating_sub(batch_start);
-                // The next step scans this shard from its start again, which must not take most of the time.
-                let scan_time = clock.monotonic().saturating_sub(step_start + deletion_time);
-                if deleted_count > 0 && deletion_time >= scan_time.max(MIN_DELETION_TIME) {
-                    return Ok(());
+        let mut deleter = BatchDeleter::new(self.gateway);
+        loop {
+            let view = self.gateway.metadata_view()?;
+            let Some(shard) = view.collection.shard_for_slot(Keyspace::Users, Slot(cursor.user_slot)) else {
+                return Err(Error::new(ErrorKind::Unavailable, "the cluster has no user shards yet"));
+            };
+            let kind = ExportKind::Events { import: Some(number) };
+            let deadline = Deadline::after(Duration::from_millis(self.gateway.settings().export_deadline_ms));
+            let mut pages = ShardExporter::new(self.gateway).export_slots_of(shard.id, kind, None, deadline).await?;
+            while let Some(page) = pages.try_next().await? {
+                let ExportPage::Events(mut events) = page else { return Err(unexpected_page_error()) };
+                events.retain(|event| !event.imports().any(|other| keeps_shared_events(imports, other, number)));
+                if is_dry_run {
+                    cursor.counts.deleted_events += events.len() as u64;
+                    continue;
+                }
+                for event in events {
+                    deleter.push(event);
+                    if deleter.event_count < MAX_BATCH_SIZE {
+                        continue;
+                    }
+                    let deleted_count = deleter.flush().await?;
+                    cursor.counts.deleted_events += deleted_count;
+                    // The next step scans this shard from its start again, which must not take most of the time.
+                    let scan_time = clock.monotonic().saturating_sub(step_start + deleter.deletion_time);
+                    if deleted_count > 0 && deleter.deletion_time >= scan_time.max(MIN_STEP_TIME) {
+                        return Ok(());
+                    }
                 }
             }
-        }
-        cursor.user_slot = shard.slots.end;
-        Ok(())
-    }
-
-    /// Deletes events that are grouped by user, and returns how many of them were still stored.
-    async fn undo_batch(self, events: &[Event]) -> Result<u64> {
-        let mut item_ids: BTreeSet<ItemId> = events.iter().map(|event| event.item_id.clone()).collect();
-        let mut deletions = Vec::new();
-        for events in events.chunk_by(|first, second| first.user_id == second.user_id) {
-            // The first deletion names the items of the whole batch, so that each item shard gets a single write.
-            deletions.push(self.undo_events_of_user(events, std::mem::take(&mut item_ids)));
-        }
-        let mut deletions = deletions.into_iter();
-        // It also runs first, because after a failure the items of events that are already deleted cannot be found.
-        let Some(first) = deletions.next() else { return Ok(0) };
-        let first_count = first.await?;
-        let counts: Vec<u64> =
-            futures::stream::iter(deletions).buffer_unordered(CONCURRENT_USERS).try_collect().await?;
-        Ok(first_count + counts.iter().sum::<u64>())
-    }
-
-    async fn undo_events_of_user(self, events: &[Event], item_ids: BTreeSet<ItemId>) -> Result<u64> {
-        let user_id = events[0].user_id.clone();
-        let selector = EventSelector::Ids(events.iter().map(|event| event.event_id.clone()).collect());
-        match EventDeleter::new(self.gateway).undo_events(user_id, selector, Vec::from_iter(item_ids)).await {
-            Err(error) if error.kind == ErrorKind::NotFound => Ok(0),
-            result => result,
+            cursor.counts.deleted_events += deleter.flush().await?;
+            cursor.user_slot = shard.slots.end;
+            // Shards have mostly the same items, which another step would release again.
+            if cursor.user_slot >= SLOTS || clock.monotonic().saturating_sub(step_start) >= MIN_STEP_TIME {
+                return Ok(());
+            }
         }
     }
 }

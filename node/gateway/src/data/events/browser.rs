@@ -3,23 +3,26 @@
 //! The response depends on the request, the schema and the health of the cluster, but never on what is stored. It must
 //! not tell a stranger whether a user exists, has opted out, was erased or was merged.
 
+use super::convert::DROPPED_KEYS;
 use super::{
-    EventConverter, EventIngester, EventInput, EventResult, IndexedEvents, IndexedResults, IngestMode, IngestOutcome,
-    IngestParams, IngestResponse, whole_batch_error,
+    EventConverter, EventIngester, EventInput, EventResult, IndexedEvents, IndexedResults, IngestOutcome,
+    IngestResponse, whole_batch_error,
 };
 use crate::data::items::read_item_states;
 use crate::gateway::pool::ShardWork;
 use crate::identity::browser::{check_browser_limit, permission_denied, redact_error, refuse_server_field};
 use crate::routing::splits::retry_after_splits;
 use docent_runtime::Deadline;
+use docent_types::append::AppendPolicy;
 use docent_types::event::Event;
+use docent_types::event_source::BROWSER_SOURCE;
 use docent_types::limits::MAX_EVENT_ID_BYTES;
 use docent_types::packed_impressions::to_stored_id;
 use docent_types::pseudonym::parse_exported;
 use docent_types::retention::EventRetention;
 use docent_types::schema::Schema;
 use docent_types::{Error, ErrorKind, ItemId, Result};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The most events in a browser's batch.
 pub(super) const MAX_BROWSER_EVENTS: usize = 100;
@@ -41,18 +44,22 @@ impl EventIngester<'_> {
     /// # Errors
     /// `Invalid` or `PermissionDenied`, naming the first offending field; nothing was stored then. After any other
     /// error, the browser should send the batch again.
-    pub(super) async fn ingest_from_browser(self, inputs: Vec<EventInput>, mode: IngestMode) -> Result<IngestResponse> {
+    pub(super) async fn ingest_from_browser(
+        self,
+        inputs: Vec<EventInput>,
+        policy: AppendPolicy,
+    ) -> Result<IngestResponse> {
         check_browser_limit("events", inputs.len(), MAX_BROWSER_EVENTS)?;
-        self.ingest_bounded_from_browser(inputs, mode).await
+        self.ingest_bounded_from_browser(inputs, policy).await
     }
 
     /// Like [`EventIngester::ingest_from_browser`], for a batch whose size has been checked.
     pub(super) async fn ingest_bounded_from_browser(
         self,
         inputs: Vec<EventInput>,
-        mode: IngestMode,
+        policy: AppendPolicy,
     ) -> Result<IngestResponse> {
-        refuse_server_field("replace", mode != IngestMode::Append)?;
+        refuse_server_field("replace", policy != AppendPolicy::Keep)?;
         let view = self.gateway.metadata_view().map_err(redact_error)?;
         let now_ms = self.gateway.arrival_ms();
 
@@ -66,18 +73,13 @@ impl EventIngester<'_> {
             events.push((batch_index, event));
         }
 
-        let params = IngestParams { mode, received_ms: now_ms };
-        self.append_browser_events(events, params).await.map_err(redact_error)?;
+        self.append_browser_events(events).await.map_err(redact_error)?;
         Ok(IngestResponse { results: Vec::new(), warnings: Vec::new() })
     }
 
     /// Writes the events, and fails unless each has a final outcome. Events about unknown items get no result. The
     /// results must not reach the browser.
-    pub(super) async fn append_browser_events(
-        self,
-        mut events: IndexedEvents,
-        params: IngestParams,
-    ) -> Result<IndexedResults> {
+    pub(super) async fn append_browser_events(self, mut events: IndexedEvents) -> Result<IndexedResults> {
         let deadline = self.gateway.write_deadline();
         let mut permit = self.gateway.acquire_shard_permit(ShardWork::EventWrite(events.len()), deadline).await?;
         self.replace_product_ids(&mut events, deadline).await;
@@ -87,7 +89,7 @@ impl EventIngester<'_> {
             let unused_count = permit.num_permits().saturating_sub(super::impressions::count_records(&events));
             drop(permit.split(unused_count));
         }
-        let indexed_results = self.pack_and_append(events, params, deadline).await?;
+        let indexed_results = self.pack_and_append(events, AppendPolicy::Keep, deadline).await?;
         for (_, result) in &indexed_results {
             metrics::counter!("docent_events_total", "outcome" => result.outcome.name()).increment(1);
         }
@@ -119,7 +121,8 @@ impl EventIngester<'_> {
         let read_deadline = deadline.at_most(deadline.remaining() / 2);
         let states = retry_after_splits(|| read_item_states(self.gateway, &unchecked_ids, None, read_deadline)).await?;
 
-        let new_ids: BTreeSet<ItemId> = self.find_new_items(events).into_values().collect();
+        let new_ids: BTreeSet<ItemId> =
+            self.events_of_new_items(events).into_iter().map(|(_, event)| event.item_id.clone()).collect();
         let mut unknown_ids = BTreeSet::new();
         for item_id in unchecked_ids {
             match states.get(&item_id) {
@@ -170,6 +173,8 @@ pub(super) fn convert_browser_event(
     // The clocks of browsers are often wrong. An event from the future would outlast an erasure of its user.
     input.timestamp_ms = input.timestamp_ms.map(|timestamp_ms| timestamp_ms.min(converter.now_ms));
 
+    let context_check = check_context_values(&input.context);
+
     let event = converter.convert(input)?;
     if event.timestamp_ms < converter.now_ms - MAX_EVENT_AGE_MS {
         return Err(Error::invalid("timestamp", "timestamp is more than 7 days ago; is it in milliseconds?"));
@@ -193,8 +198,16 @@ pub(super) fn convert_browser_event(
     if event.value.is_some_and(|value| value.abs() > MAX_VALUE) {
         return Err(Error::invalid("value", format!("a browser may send a value from -{MAX_VALUE} to {MAX_VALUE}")));
     }
-    for (key, value) in &event.context {
-        check_browser_limit(&format!("context.{key}"), value.len(), MAX_CONTEXT_VALUE_BYTES)?;
-    }
+    context_check?;
     Ok(event)
+}
+
+/// Checks a context as it was sent, because the conversion moves some of its values into the event's fields.
+fn check_context_values(context: &BTreeMap<String, String>) -> Result<()> {
+    for (key, value) in context {
+        if key != BROWSER_SOURCE.0 && !DROPPED_KEYS.contains(&key.as_str()) {
+            check_browser_limit(&format!("context.{key}"), value.len(), MAX_CONTEXT_VALUE_BYTES)?;
+        }
+    }
+    Ok(())
 }

@@ -4,8 +4,9 @@
 //! comes from a browser, and one that could be stored later fails the whole request.
 
 use super::browser::convert_browser_event;
-use super::{EventConverter, EventIngester, EventInput, IndexedEvents, IngestMode, IngestOutcome, IngestParams};
+use super::{EventConverter, EventIngester, EventInput, IndexedEvents, IngestOutcome};
 use docent_api::collector::UnusedReason;
+use docent_types::append::AppendPolicy;
 use docent_types::retention::EventRetention;
 use docent_types::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
@@ -37,7 +38,7 @@ impl<'a> EventIngester<'a> {
             if self.gateway.principal().is_browser() {
                 return self.ingest_collected_from_browser(inputs).await;
             }
-            let response = self.ingest_admitted(inputs, IngestMode::Append).await?;
+            let response = self.ingest_admitted(inputs, AppendPolicy::Keep).await?;
             response.results.into_iter().map(|result| self.to_collected_outcome(result.outcome)).collect()
         })
     }
@@ -59,8 +60,7 @@ impl<'a> EventIngester<'a> {
             }
         }
 
-        let params = IngestParams { mode: IngestMode::Append, received_ms: now_ms };
-        for (batch_index, result) in self.append_browser_events(events, params).await? {
+        for (batch_index, result) in self.append_browser_events(events).await? {
             outcomes[batch_index] = self.to_collected_outcome(result.outcome)?;
         }
         Ok(outcomes)

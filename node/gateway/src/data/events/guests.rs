@@ -1,6 +1,7 @@
 //! Gives an event whose user id stands for no single person to a guest.
 
-use super::{DEFAULT_EVENT_TYPE, EventConverter, EventInput};
+use super::EventInput;
+use super::convert::{DEFAULT_EVENT_TYPE, EventConverter};
 use crate::data::warnings::{EventWarning, MAX_WARNINGS};
 use docent_types::Result;
 use docent_types::event::validate_name;

@@ -5,8 +5,8 @@
 
 use super::browser::{EVENT_ID_PREFIX, MAX_BROWSER_EVENTS};
 use super::{
-    EventConverter, EventIngester, EventInput, EventResult, IndexedEvents, IndexedResults, IngestMode, IngestOutcome,
-    IngestParams, IngestResponse,
+    EventConverter, EventIngester, EventInput, EventResult, IndexedEvents, IndexedResults, IngestOutcome,
+    IngestResponse, append_policy,
 };
 use crate::identity::browser::check_browser_limit;
 use crate::identity::pseudonyms::for_field;
@@ -15,13 +15,11 @@ use docent_api::events::ListImpressions;
 use docent_api::operations::Operation;
 use docent_placement::hash::fingerprint;
 use docent_runtime::Deadline;
-use docent_types::event::{Event, validate_position};
-use docent_types::event_source::BROWSER_MARK_KEY;
+use docent_types::append::AppendPolicy;
+use docent_types::event::{Event, EventKind, Impression, validate_position};
+use docent_types::event_record::EventSequence;
 use docent_types::limits::{MAX_BATCH_SIZE, MAX_ID_BYTES, MAX_RESPONSE_ITEMS};
-use docent_types::packed_impressions::{
-    MAX_PACKED_ITEMS, PACKED_IMPRESSIONS_FORMAT, PACKED_ITEMS_KEY, PACKED_POSITION, PackedItem, encode_items,
-    packed_record_id, public_id, to_public_id,
-};
+use docent_types::packed_impressions::{MAX_PACKED_ITEMS, packed_record_id, public_id, to_public_id};
 use docent_types::pseudonym::has_valid_id_length;
 use docent_types::{Error, ErrorKind, EventId, ItemId, Result};
 use futures::future::BoxFuture;
@@ -53,18 +51,18 @@ impl<'a> EventIngester<'a> {
         if lists.is_empty() {
             return self.ingest_events(inputs, should_replace);
         }
-        let mode = if should_replace { IngestMode::Replace } else { IngestMode::Append };
+        let policy = append_policy(should_replace);
         if self.gateway.principal().is_browser() {
-            return self.gateway.admit(Operation::IngestEvents, self.ingest_browser_lists(inputs, lists, mode));
+            return self.gateway.admit(Operation::IngestEvents, self.ingest_browser_lists(inputs, lists, policy));
         }
-        self.gateway.admit(Operation::IngestEvents, self.ingest_backend_lists(inputs, lists, mode))
+        self.gateway.admit(Operation::IngestEvents, self.ingest_backend_lists(inputs, lists, policy))
     }
 
     async fn ingest_backend_lists(
         self,
         mut inputs: Vec<EventInput>,
         lists: Vec<ListImpressions>,
-        mode: IngestMode,
+        policy: AppendPolicy,
     ) -> Result<IngestResponse> {
         let event_count = inputs.len();
         batch::check_size("impressions", lists.len())?;
@@ -74,7 +72,7 @@ impl<'a> EventIngester<'a> {
             return Err(Error::invalid("impressions", message));
         }
         let ranges = Vec::from_iter(lists.into_iter().map(|list| add_events(list, Reporter::Backend, &mut inputs)));
-        let mut response = self.ingest_admitted(inputs, mode).await?;
+        let mut response = self.ingest_admitted(inputs, policy).await?;
 
         let mut list_results = Vec::with_capacity(ranges.len());
         for (list_index, range) in ranges.into_iter().enumerate() {
@@ -96,7 +94,7 @@ impl<'a> EventIngester<'a> {
         self,
         mut inputs: Vec<EventInput>,
         lists: Vec<ListImpressions>,
-        mode: IngestMode,
+        policy: AppendPolicy,
     ) -> Result<IngestResponse> {
         check_browser_limit("events", inputs.len(), MAX_BROWSER_EVENTS)?;
         check_browser_limit("impressions", lists.len(), MAX_BROWSER_EVENTS)?;
@@ -105,7 +103,7 @@ impl<'a> EventIngester<'a> {
         for (list_index, list) in lists.into_iter().enumerate() {
             ranges.push(add_events(list, Reporter::Browser, &mut inputs).map_err(|error| for_list(error, list_index))?);
         }
-        self.ingest_bounded_from_browser(inputs, mode).await.map_err(|error| {
+        self.ingest_bounded_from_browser(inputs, policy).await.map_err(|error| {
             let batch_index = split_event_field(&error).map(|(batch_index, _)| batch_index);
             match batch_index.and_then(|index| ranges.iter().position(|range| range.contains(&index))) {
                 Some(list_index) => for_list(error, list_index),
@@ -118,7 +116,7 @@ impl<'a> EventIngester<'a> {
     pub(super) async fn pack_and_append(
         self,
         mut events: IndexedEvents,
-        params: IngestParams,
+        policy: AppendPolicy,
         deadline: Deadline,
     ) -> Result<IndexedResults> {
         let impressions: IndexedEvents = events.extract_if(.., |(_, event)| record_id(event).is_some()).collect();
@@ -133,7 +131,7 @@ impl<'a> EventIngester<'a> {
         }
         drop(impressions);
 
-        let mut results = self.append_events(events, params, deadline).await?;
+        let mut results = self.append_events(events, policy, deadline).await?;
         let mut further_results = IndexedResults::new();
         for (first_index, result) in &results {
             for &batch_index in further_indexes.get(first_index).into_iter().flatten() {
@@ -146,20 +144,20 @@ impl<'a> EventIngester<'a> {
 }
 
 impl EventConverter<'_> {
-    /// Gives an ordinary id to an event with that of a packed impression, if the upgrade is not finalized yet or a
-    /// packed record could not give the event back. An id thus always tells where its event is stored.
+    /// Gives an ordinary id to an event with that of a packed impression, if a packed record could not give the event
+    /// back. An id thus always tells where its event is stored.
     pub(super) fn rename_unless_packable(&mut self, event: &mut Event) -> Result<()> {
         let Some(named_id) = to_public_id(event.event_id.as_str()) else { return Ok(()) };
         let (reporter, prefix) =
             if event.has_browser_mark() { (Reporter::Browser, EVENT_ID_PREFIX) } else { (Reporter::Backend, "") };
         let place = event.recommendation_id.as_deref().zip(event.position);
-        let is_packable = self.view.cluster_metadata.format() >= PACKED_IMPRESSIONS_FORMAT
-            && place.is_some_and(|(list, position)| {
-                derive_id(reporter, list, event.item_id.as_str(), position) == named_id
-            })
+        let is_packable = place
+            .is_some_and(|(list, position)| derive_id(reporter, list, event.item_id.as_str(), position) == named_id)
             && &*event.event_type == IMPRESSION_TYPE
             && event.value.is_none()
-            && event.context.len() == usize::from(event.has_browser_mark());
+            && event.context.is_empty()
+            && event.kind == EventKind::Action
+            && !event.origin.is_undated;
         if !is_packable {
             event.event_id = self.ids.pseudonymize_event_id(&format!("{prefix}{named_id}:event"))?;
         }
@@ -270,17 +268,15 @@ fn is_same_report(a: &Event, b: &Event) -> bool {
 
 /// Packs the impressions of one report, of which there must be at least one.
 fn pack(impressions: &[(usize, Event)]) -> Result<Event> {
-    let items = Vec::from_iter(impressions.iter().map(|(_, event)| PackedItem {
-        item_id: event.item_id.as_str(),
+    let items = impressions.iter().map(|(_, event)| Impression {
+        item_id: event.item_id.to_string(),
         position: event.position.unwrap_or(1),
-        browser_mark: event.context.get(BROWSER_MARK_KEY).map(String::as_str),
+        timestamp_ms: event.timestamp_ms,
+        sequence: EventSequence::default(),
+        browser: event.origin.browser,
         import: event.import,
-        // The items inherit their time and their place in the log from the packed event.
-        ..PackedItem::default()
-    }));
+    });
     let (_, first) = &impressions[0];
     let event_id = EventId::new(record_id(first).unwrap_or_default())?;
-    let mut packed = Event { event_id, position: PACKED_POSITION, ..first.clone() };
-    packed.context.insert(PACKED_ITEMS_KEY.to_owned(), encode_items(PackedItem { position: 0, ..items[0] }, &items));
-    Ok(packed)
+    Ok(Event { event_id, position: None, kind: EventKind::Impressions(items.collect()), ..first.clone() })
 }

@@ -6,9 +6,7 @@
 
 mod decision;
 
-use super::{
-    EventIngester, EventResult, IndexedEvents, IndexedResults, IngestMode, IngestOutcome, IngestParams, fail_all,
-};
+use super::{EventIngester, EventResult, IndexedEvents, IndexedResults, IngestOutcome, fail_all};
 use crate::data::order_directory::{self, OrderMatches};
 use crate::identity::pseudonyms::IdTranslator;
 use crate::routing::metadata_view::MetadataView;
@@ -19,12 +17,14 @@ use decision::{IncomingOrder, OrderCopy, OrderErasure, OwnerKind, store_of};
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
+use docent_types::append::AppendPolicy;
 use docent_types::codec::encoded_len;
-use docent_types::event::Event;
+use docent_types::event::{Event, EventKind};
+use docent_types::event_source::Origin;
 use docent_types::import::CONNECTOR_SOURCE_PREFIX;
-use docent_types::order_line::{LINE_ID_PREFIX, MOVED_TO_OTHER_USER, REMOVED_KEY, REVISION_KEY};
+use docent_types::order_line::{LINE_ID_PREFIX, OrderLine, Removal, Revision};
 use docent_types::order_owner::{
-    HeldOrder, MAX_MATCHES, NamedOrder, ORDER_OWNERS_FORMAT, OrderHint, OrderHolder, OrderKey, OrderLocation, OrderRead,
+    HeldOrder, MAX_MATCHES, NamedOrder, OrderHint, OrderHolder, OrderKey, OrderLocation, OrderRead,
 };
 use docent_types::{Error, ErrorKind, EventId, Keyspace, Result, UserId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,29 +100,28 @@ impl EventIngester<'_> {
     pub(super) async fn append_with_one_owner(
         self,
         mut events: IndexedEvents,
-        params: IngestParams,
+        policy: AppendPolicy,
         deadline: Deadline,
     ) -> Result<IndexedResults> {
-        let view = self.gateway.metadata_view()?;
         let mut order_indexes = Vec::new();
-        let mut is_checkout = params.mode != IngestMode::FromExport;
+        let mut is_checkout = policy != AppendPolicy::FromExport;
         for (batch_index, event) in &events {
             if NamedOrder::from_event(event).is_some() {
                 order_indexes.push(*batch_index);
                 is_checkout &= event.import.is_none() && !event.is_line_state();
             }
         }
-        if order_indexes.is_empty() || view.cluster_metadata.format() < ORDER_OWNERS_FORMAT {
-            return self.pack_and_append(events, params, deadline).await;
+        if order_indexes.is_empty() {
+            return self.pack_and_append(events, policy, deadline).await;
         }
-        if params.mode == IngestMode::Replace {
+        if policy == AppendPolicy::Replace {
             keep_former_owners(&mut events, &mut self.gateway.id_translator())?;
         }
 
         let mut results = IndexedResults::new();
         let mut moved_indexes = BTreeSet::new();
         let mut hints = BTreeSet::new();
-        match Box::pin(self.change_owners(&events, is_checkout, params, deadline)).await {
+        match Box::pin(self.change_owners(&events, is_checkout, policy, deadline)).await {
             Ok(changes) => {
                 hints = changes.hints;
                 for (position, owner) in changes.redirected {
@@ -142,11 +141,13 @@ impl EventIngester<'_> {
             }
         }
         let finished_indexes: BTreeSet<usize> = results.iter().map(|(batch_index, _)| *batch_index).collect();
-        events.retain(|(batch_index, _)| !finished_indexes.contains(batch_index));
+        if !finished_indexes.is_empty() {
+            events.retain(|(batch_index, _)| !finished_indexes.contains(batch_index));
+        }
 
         let registration =
             order_directory::register(self.gateway, hints, deadline.at_most(MAX_REPORT_REGISTRATION_WAIT));
-        let (appended, registered) = futures::join!(self.pack_and_append(events, params, deadline), registration);
+        let (appended, registered) = futures::join!(self.pack_and_append(events, policy, deadline), registration);
         if let Err(error) = registered {
             tracing::warn!(%error, "could not register reported orders; if their lines name another user, they may count twice until they are reported again");
         }
@@ -165,12 +166,11 @@ impl EventIngester<'_> {
         self,
         events: &IndexedEvents,
         is_checkout: bool,
-        params: IngestParams,
+        policy: AppendPolicy,
         deadline: Deadline,
     ) -> Result<OwnerChanges> {
         let search_deadline = if is_checkout { deadline.at_most(MAX_REPORT_SEARCH_WAIT) } else { deadline };
-        let planned =
-            retry_after_splits(|| self.prepare_changes(events, is_checkout, params.mode, search_deadline)).await;
+        let planned = retry_after_splits(|| self.prepare_changes(events, is_checkout, policy, search_deadline)).await;
         let mut changes = match planned {
             Err(error) if is_checkout => {
                 tracing::warn!(%error, "could not search for other owners of reported orders; they may count twice until their lines are imported again");
@@ -182,9 +182,9 @@ impl EventIngester<'_> {
 
         // As in a merge, events are dropped if their new owner was erased or has opted out.
         let copies = std::mem::take(&mut changes.copies);
-        self.write_all(copies, IngestParams { mode: IngestMode::Append, ..params }, deadline).await?;
+        self.write_all(copies, AppendPolicy::Keep, deadline).await?;
         let removals: Vec<Event> = std::mem::take(&mut changes.removals).into_values().collect();
-        let results = self.write_all(removals, IngestParams { mode: IngestMode::Replace, ..params }, deadline).await?;
+        let results = self.write_all(removals, AppendPolicy::Replace, deadline).await?;
         // An event that was no longer there may live on under a third id, for example after a merge.
         if results.iter().any(|(_, result)| result.outcome == IngestOutcome::Duplicate) {
             return Err(Error::new(
@@ -196,9 +196,9 @@ impl EventIngester<'_> {
     }
 
     /// Writes events that the client has not sent, and fails unless a shard has decided on each.
-    async fn write_all(self, events: Vec<Event>, params: IngestParams, deadline: Deadline) -> Result<IndexedResults> {
+    async fn write_all(self, events: Vec<Event>, policy: AppendPolicy, deadline: Deadline) -> Result<IndexedResults> {
         let events: IndexedEvents = events.into_iter().enumerate().collect();
-        let results = self.with_deferral(false).append_events(events, params, deadline).await?;
+        let results = EventIngester::new(self.gateway).append_events(events, policy, deadline).await?;
         if let Some(error) = results.iter().find_map(|(_, result)| result.outcome.error()) {
             return Err(Error { field: None, ..error.clone() });
         }
@@ -210,11 +210,11 @@ impl EventIngester<'_> {
         self,
         events: &IndexedEvents,
         is_checkout: bool,
-        mode: IngestMode,
+        policy: AppendPolicy,
         deadline: Deadline,
     ) -> Result<OwnerChanges> {
         let view = self.gateway.metadata_view()?;
-        let groups = group_orders(&view, events, mode);
+        let groups = group_orders(&view, events, policy);
         let batch_locations: BTreeSet<OrderLocation> = groups.iter().map(|group| group.location).collect();
         let orders: Vec<NamedOrder<'_>> =
             groups.iter().filter_map(|group| NamedOrder::from_event(&events[group.positions[0]].1)).collect();
@@ -238,7 +238,7 @@ impl EventIngester<'_> {
                 ids: self.gateway.id_translator(),
                 events,
                 held: &held,
-                should_replace: mode == IngestMode::Replace,
+                should_replace: policy == AppendPolicy::Replace,
                 changes: OwnerChanges::default(),
             };
             for group in &groups {
@@ -289,14 +289,14 @@ impl EventIngester<'_> {
 }
 
 /// Returns the orders whose other owners must be searched.
-fn group_orders(view: &MetadataView, events: &IndexedEvents, mode: IngestMode) -> Vec<BatchOrder> {
+fn group_orders(view: &MetadataView, events: &IndexedEvents, policy: AppendPolicy) -> Vec<BatchOrder> {
     // A shop that has never imported anything has no lines that its reports could repeat.
-    if mode == IngestMode::FromExport || (mode == IngestMode::Append && view.collection.imports.is_empty()) {
+    if policy == AppendPolicy::FromExport || (policy == AppendPolicy::Keep && view.collection.imports.is_empty()) {
         return Vec::new();
     }
     let mut claims = Vec::with_capacity(events.len());
     for (position, (_, event)) in events.iter().enumerate() {
-        if let Some(order) = claimed_order(event, mode) {
+        if let Some(order) = claimed_order(event, policy) {
             claims.push(((order, &event.user_id, store_of(event)), position));
         }
     }
@@ -454,9 +454,12 @@ impl OwnerPlanner<'_> {
 }
 
 /// Returns the order of a line or of a backend's report. The session of any other event may be a visit.
-fn claimed_order(event: &Event, mode: IngestMode) -> Option<NamedOrder<'_>> {
-    let is_line = mode == IngestMode::Replace && event.is_line_state();
-    NamedOrder::from_event(event).filter(|order| is_line || (order.is_report && event.import.is_none()))
+fn claimed_order(event: &Event, policy: AppendPolicy) -> Option<NamedOrder<'_>> {
+    let is_line = policy == AppendPolicy::Replace && event.is_line_state();
+    if !is_line && event.import.is_some() {
+        return None;
+    }
+    NamedOrder::from_event(event).filter(|order| is_line || order.is_report)
 }
 
 /// A change record removes a line from its former owner by itself. If the line has only lost its customer, this gives
@@ -467,7 +470,7 @@ fn keep_former_owners(events: &mut IndexedEvents, ids: &mut IdTranslator) -> Res
         if is_moved_line(event) {
             former_owners.insert(event.event_id.clone(), event.user_id.clone());
         } else if let Some(former) = former_owners.get(&event.event_id)
-            && claimed_order(event, IngestMode::Replace).is_some()
+            && claimed_order(event, AppendPolicy::Replace).is_some()
             && owner_kind(ids, &event.user_id)? < owner_kind(ids, former)?
         {
             event.user_id = former.clone();
@@ -488,12 +491,22 @@ fn has_line(order: &HeldOrder, line: &Event) -> bool {
 }
 
 fn is_moved_line(event: &Event) -> bool {
-    event.context.get(REMOVED_KEY).is_some_and(|reason| reason == MOVED_TO_OTHER_USER)
+    event.order().is_some_and(|line| line.removal == Some(Removal::MovedToOtherUser))
 }
 
 fn to_removal(event: &Event) -> Event {
-    let context = [(REVISION_KEY.to_owned(), String::new()), (REMOVED_KEY.to_owned(), MOVED_TO_OTHER_USER.to_owned())];
-    Event { context: context.into(), recommendation_id: None, ..event.clone() }
+    let line = OrderLine {
+        revision: Some(Revision::Unknown),
+        removal: Some(Removal::MovedToOtherUser),
+        ..OrderLine::default()
+    };
+    Event {
+        context: BTreeMap::new(),
+        recommendation_id: None,
+        origin: Origin::default(),
+        kind: EventKind::Order(Box::new(line)),
+        ..event.clone()
+    }
 }
 
 fn owner_kind(ids: &mut IdTranslator, user_id: &UserId) -> Result<OwnerKind> {

@@ -11,8 +11,7 @@ use crate::data::warnings::EventWarning;
 use crate::routing::concurrent::join_all;
 use docent_runtime::Deadline;
 use docent_types::api_key::VISITOR_ID_PREFIX;
-use docent_types::context::UNDATED_KEY;
-use docent_types::order_line::{ORDERED_MS_KEY, REMOVED_KEY, VISITOR_KEY};
+use docent_types::legacy::reserved_keys::{ORDERED_MS_KEY, REMOVED_KEY, UNDATED_KEY, VISITOR_KEY};
 use docent_types::{DAY_MS, Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 

@@ -14,6 +14,7 @@ use ModelOperation::{DeleteEvent, Erase, OptOut, Recover, Snapshot};
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::SnapshotStep;
 use docent_shard::{InMemoryView, Transaction, UserShard};
+use docent_types::append::AppendPolicy;
 use docent_types::command::{EventSelector, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::merge::{MergeActivity, MergeLink, MergeState};
@@ -58,19 +59,7 @@ fn blocked_item() -> ItemId {
 }
 
 fn event(id: ModelUserId, item_id: ItemId, timestamp_ms: i64) -> Event {
-    Event {
-        event_id: EventId::new(item_id.as_str()).unwrap(),
-        user_id: user_id(id),
-        item_id,
-        event_type: "view".into(),
-        value: None,
-        timestamp_ms,
-        session_id: None,
-        recommendation_id: None,
-        position: None,
-        context: BTreeMap::new(),
-        import: None,
-    }
+    Event::new(EventId::new(item_id.as_str()).unwrap(), user_id(id), item_id, "view".into(), timestamp_ms)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -320,8 +309,9 @@ impl MergeScenario {
     fn new(setup: &[ModelOperation], operations: &[ModelOperation]) -> MergeScenario {
         let mut initial = ShardStates::default();
         for id in IDS {
-            let events = initial_items(id).into_iter().map(|item_id| event(id, item_id, EVENT_MS)).collect();
-            initial.apply(id, 1, UserCommand::Append { events, received_ms: EVENT_MS });
+            let events: Vec<Event> =
+                initial_items(id).into_iter().map(|item_id| event(id, item_id, EVENT_MS)).collect();
+            initial.apply(id, 1, UserCommand::append(&events, AppendPolicy::Keep));
             let attributes = BTreeMap::from([(id.to_string(), "personal".to_owned())]);
             let profiles = vec![UserProfile { user_id: user_id(id), attributes }];
             initial.apply(id, 2, UserCommand::PutProfiles { profiles });
@@ -379,8 +369,8 @@ impl MergeScenario {
             (ModelOperation::Merge { visitor, account }, _) => shards.holder(visitor) == account || self.has_erasure(),
             (OptOut(id), _) => {
                 let holder = shards.holder(id);
-                let events = vec![event(holder, blocked_item(), PROBE_MS)];
-                let probe = UserCommand::Append { events, received_ms: PROBE_MS };
+                let events = [event(holder, blocked_item(), PROBE_MS)];
+                let probe = UserCommand::append(&events, AppendPolicy::Keep);
                 let outcome = shards.clone().apply(holder, 3, probe);
                 let is_blocked = shards.user(holder).is_some_and(|user| user.blocks.contains(&blocked_item()));
                 outcome == UserOutcome::Events(vec![EventOutcome::NotCollected]) && (is_blocked || self.has_erasure())

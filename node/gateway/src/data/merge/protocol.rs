@@ -322,7 +322,7 @@ pub(crate) fn moved_event_id(visitor: &UserId, event_id: &EventId) -> Result<Eve
 pub(crate) fn moved_event(shards: &impl UserShards, mut event: Event, account: &UserId) -> Result<Event> {
     let event_id = shards.moved_event_id(&event.user_id, &event.event_id)?;
     if event_id != event.event_id && event.order_source() == OrderSource::TableWithEventIds {
-        event.context.extend(OrderSource::MergedTableWithEventIds.context_entry());
+        event.kind.change_order(|line| line.source = Some(OrderSource::MergedTableWithEventIds));
     }
     Ok(Event { event_id, user_id: account.clone(), ..event })
 }

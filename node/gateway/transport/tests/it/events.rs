@@ -2,16 +2,18 @@
 
 use crate::fake_cluster::*;
 use docent_api::events::ListImpressions;
-use docent_gateway::data::deferred_writes;
 use docent_gateway::data::events::{EventInput, EventResult};
+use docent_gateway::data::write_queue;
 use docent_gateway::state::known_items::LocalItems;
 use docent_gateway::{Gateway, GatewaySettings};
 use docent_proto::internal::shard::ShardRequest;
 use docent_transport::HandlerGroups;
-use docent_types::command::{ItemCommand, UserCommand};
+use docent_types::command::{ItemCommand, UserCommand, UserOutcome};
 use docent_types::*;
 use futures::future::join_all;
 use std::sync::Arc;
+
+const FORMATS: [u8; 2] = [codec::MIN_PEER_FORMAT, codec::FORMAT_VERSION];
 
 fn event(user: &str, item: &str, id: &str) -> EventInput {
     EventInput {
@@ -33,7 +35,11 @@ fn outcome_names(results: &[EventResult]) -> Vec<&'static str> {
 /// Returns the shard and the number of events of each append that the cluster received.
 fn append_sizes(fake: &FakeCluster) -> Vec<(ShardId, usize)> {
     let append = |request: &ShardRequest| match request {
-        ShardRequest::WriteUsers { shard, command: UserCommand::Append { events, .. } } => Some((*shard, events.len())),
+        ShardRequest::WriteUsers { shard, command } => match command.innermost() {
+            UserCommand::AppendEvents { events, .. } => Some((*shard, events.event_count())),
+            UserCommand::Append { events, .. } | UserCommand::ReplaceEvents { events } => Some((*shard, events.len())),
+            _ => None,
+        },
         _ => None,
     };
     fake.requests(append).into_iter().map(|(_, append)| append).collect()
@@ -237,8 +243,8 @@ async fn events_too_large_for_one_proposal_are_split_and_results_keep_their_orde
 }
 
 #[tokio::test]
-async fn impressions_are_packed_in_hundreds_once_the_upgrade_is_finalized() {
-    for (format, event_count) in [(34, 150), (35, 2)] {
+async fn impressions_are_packed_in_hundreds() {
+    for format in FORMATS {
         let fake = FakeCluster::new();
         fake.state().metadata.upgrade.finalized_format = Some(format);
         let list = ListImpressions {
@@ -256,8 +262,62 @@ async fn impressions_are_packed_in_hundreds_once_the_upgrade_is_finalized() {
         assert_eq!(outcome_names(&results), ["rejected", "rejected", "accepted"]);
         let fields = Vec::from_iter(results.iter().filter_map(|result| result.outcome.error()?.field.as_deref()));
         assert_eq!(fields, ["impressions[0].positions", "impressions[1].user_id"]);
-        assert_eq!(append_sizes(&fake).iter().map(|(_, count)| count).sum::<usize>(), event_count);
+        assert_eq!(append_sizes(&fake).iter().map(|(_, count)| count).sum::<usize>(), 2);
     }
+}
+
+fn imported_events() -> Vec<EventInput> {
+    let imported = |id| EventInput { import: Some(1), timestamp_ms: Some(1_600_000_000_000), ..event("ann", "i1", id) };
+    ["a", "b", "a"].map(imported).to_vec()
+}
+
+/// Sends the batch through a new gateway, as a client's retry may.
+async fn import(fake: &FakeCluster, batch_key: u64, events: Vec<EventInput>) -> Vec<&'static str> {
+    let gateway = fake.gateway();
+    outcome_names(&gateway.events().with_batch_key(batch_key).ingest_events(events, true).await.unwrap().results)
+}
+
+#[tokio::test]
+async fn an_import_takes_one_round_and_only_its_own_retry_gets_the_first_outcomes() {
+    for format in FORMATS {
+        let fake = FakeCluster::new();
+        fake.state().metadata.upgrade.finalized_format = Some(format);
+        for _ in 0..2 {
+            assert_eq!(import(&fake, 7, imported_events()).await, ["accepted", "accepted", "duplicate"]);
+        }
+        assert_eq!(import(&fake, 8, imported_events()).await, ["duplicate"; 3]);
+        assert_eq!(import(&fake, 7, imported_events().split_off(1)).await, ["duplicate"; 2]);
+        assert_eq!(fake.state().user_write_outcomes.len(), 3, "a duplicate should not be sent again");
+    }
+}
+
+#[tokio::test]
+async fn a_remembered_failure_does_not_block_the_retry_of_a_batch() {
+    for failure in [UserOutcome::Superseded, UserOutcome::Events(Vec::new())] {
+        let fake = FakeCluster::new();
+        import(&fake, 7, imported_events()).await;
+        fake.state().stored_events.clear();
+        fake.state().user_write_outcomes.values_mut().for_each(|outcome| *outcome = failure.clone());
+        assert_eq!(import(&fake, 7, imported_events()).await, ["accepted", "accepted", "duplicate"]);
+    }
+}
+
+#[tokio::test]
+async fn before_an_upgrade_is_finalized_undated_rows_are_first_sent_as_those_of_a_source() {
+    let fake = FakeCluster::new();
+    fake.state().metadata.upgrade.finalized_format = Some(codec::MIN_PEER_FORMAT);
+    let mut events = imported_events();
+    events[0].context.insert(legacy::reserved_keys::UNDATED_KEY.to_owned(), "1".to_owned());
+    assert_eq!(import(&fake, 7, events).await, ["accepted", "accepted", "duplicate"]);
+    let source_appends = fake.requests(|request| match request {
+        ShardRequest::WriteUsers { command, .. } => match command.innermost() {
+            UserCommand::Append { received_ms, .. } => Some(*received_ms),
+            _ => None,
+        },
+        _ => None,
+    });
+    assert_eq!(source_appends[0].1, legacy::SOURCE_APPEND_RECEIVED_MS);
+    assert_eq!(append_sizes(&fake).last().unwrap().1, 1, "the duplicate may be a correction");
 }
 
 async fn ingest_deferred(gateway: &Gateway, events: Vec<EventInput>) -> Vec<EventResult> {
@@ -267,7 +327,6 @@ async fn ingest_deferred(gateway: &Gateway, events: Vec<EventInput>) -> Vec<Even
 #[tokio::test(start_paused = true)]
 async fn deferred_requests_hold_no_slot_share_an_entry_and_get_their_own_outcomes() {
     let fake = FakeCluster::new();
-    fake.state().metadata.upgrade.finalized_format = Some(command::SHARED_APPEND_FORMAT);
     let gateway = fake.gateway_with(GatewaySettings { writes_in_flight_max: 1, ..open_port_settings() });
     let batches = [["a", "b"], ["b", "c"], ["d", "urgent"]].map(|ids| ids.map(|id| event("ann", "i1", id)).to_vec());
     let deferred = join_all(batches.map(|events| ingest_deferred(&gateway, events)));
@@ -276,7 +335,7 @@ async fn deferred_requests_hold_no_slot_share_an_entry_and_get_their_own_outcome
         assert!(append_sizes(&fake).is_empty());
         assert_eq!(outcome_names(&ingest(&gateway, vec![event("ann", "i1", "urgent")]).await), ["accepted"]);
         gateway.drain();
-        deferred_writes::flush(&gateway).await;
+        write_queue::flush(&gateway).await;
     };
     let (results, ()) = tokio::join!(deferred, overtake_and_flush);
     let outcomes: Vec<_> = results.iter().map(|results| outcome_names(results)).collect();
@@ -286,10 +345,9 @@ async fn deferred_requests_hold_no_slot_share_an_entry_and_get_their_own_outcome
 
 /// No writer runs here, so an event that was queued would get the outcome `unknown`.
 #[tokio::test(start_paused = true)]
-async fn events_are_not_deferred_during_an_upgrade_near_their_deadline_or_by_a_stopping_node() {
-    for (format, write_deadline_ms, is_draining) in [(34, 10_000, false), (35, 1_500, false), (35, 10_000, true)] {
+async fn events_are_not_deferred_near_their_deadline_or_by_a_stopping_node() {
+    for (write_deadline_ms, is_draining) in [(1_500, false), (10_000, true)] {
         let fake = FakeCluster::new();
-        fake.state().metadata.upgrade.finalized_format = Some(format);
         let gateway = fake.gateway_with(GatewaySettings { write_deadline_ms, ..settings() });
         if is_draining {
             gateway.drain();

@@ -444,6 +444,9 @@ impl FakeClusterState {
                 self.user_write_outcomes.insert(idempotency_key, outcome.clone());
                 outcome
             }
+            UserCommand::AppendEvents { events, policy } => {
+                self.write_users(legacy::append_command(&events.to_events().unwrap(), policy))
+            }
             UserCommand::Append { events, .. } | UserCommand::ReplaceEvents { events, .. } => {
                 UserOutcome::Events(events.into_iter().map(|event| self.append_event(plain_event(event))).collect())
             }
@@ -548,7 +551,7 @@ impl FakeClusterState {
                 }
                 ShardResponse::WroteItems { position, outcome, holders: Vec::new() }
             }
-            ShardRequest::GetUser { shard, user_id, .. } => {
+            ShardRequest::GetUser { shard, user_id } | ShardRequest::GetUserProfile { shard, user_id } => {
                 self.check_leader(shard, node)?;
                 let user_id = plain_user_id(&user_id);
                 ShardResponse::User(self.users.get(&user_id).map(|state| to_user(&user_id, state)))
@@ -715,6 +718,7 @@ impl FakeClusterState {
             }
             ExportKind::Users
             | ExportKind::Events { .. }
+            | ExportKind::EventBlocks
             | ExportKind::State
             | ExportKind::Erasures
             | ExportKind::StoreRows

@@ -5,13 +5,12 @@
 use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::event::Event;
 use docent_types::id::SESSION_USER_PREFIX;
-use docent_types::order_line::{NO_PRODUCT_ID_KEY, REVISION_KEY, STORE_KEY};
 use docent_types::order_owner::NamedOrder;
 use docent_types::{EventId, ItemId, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn store_of(event: &Event) -> Option<&str> {
-    event.context.get(STORE_KEY).map(String::as_str)
+    event.order()?.store.as_deref()
 }
 
 /// How much an id says about a person, from least to most. An order never moves to a lesser kind.
@@ -119,7 +118,7 @@ impl<'a> IncomingOrder<'a> {
         let shares_id = self.events.iter().any(|event| items_by_id.contains_key(&event.event_id));
         let shares_line = self.events.iter().any(|event| {
             // The stored line has kept the item of a product that was deleted since.
-            let lacks_product = event.context.contains_key(NO_PRODUCT_ID_KEY) && self.has_precise_time();
+            let lacks_product = event.order().is_some_and(|line| line.lacks_product_id) && self.has_precise_time();
             items_by_id.get(&event.event_id).is_some_and(|item_id| lacks_product || **item_id == event.item_id)
         });
         let import = self.events[0].import;
@@ -166,30 +165,23 @@ impl<'a> IncomingOrder<'a> {
 }
 
 fn latest_revision_ms(events: &[&Event]) -> Option<i64> {
-    events.iter().filter_map(|event| event.context.get(REVISION_KEY)?.parse::<i64>().ok()).max()
+    events.iter().filter_map(|event| event.revision()?.time_ms()).max()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use docent_types::event::EventKind;
+    use docent_types::order_line::Revision;
 
     const GUEST: &str = "session:1";
     const VISITOR: &str = "publishable:v";
 
     fn line(user: &str, id: &str, revision: &str) -> Event {
-        Event {
-            event_id: EventId::new(id).unwrap(),
-            user_id: UserId::new(user).unwrap(),
-            item_id: ItemId::new("mug").unwrap(),
-            event_type: "purchase".into(),
-            value: Some(5.0),
-            timestamp_ms: 7_000,
-            session_id: Some("1".into()),
-            recommendation_id: None,
-            position: None,
-            context: [(REVISION_KEY.to_owned(), revision.to_owned())].into(),
-            import: None,
-        }
+        let (event_id, user_id) = (EventId::new(id).unwrap(), UserId::new(user).unwrap());
+        let mut event = Event::new(event_id, user_id, ItemId::new("mug").unwrap(), "purchase".into(), 7_000);
+        event.kind.change_order(|line| line.revision = Some(revision.parse().map_or(Revision::Unknown, Revision::At)));
+        Event { value: Some(5.0), session_id: Some("1".into()), ..event }
     }
 
     /// Returns the owner, followed by the users who give up their copy.
@@ -219,7 +211,7 @@ mod tests {
         assert_eq!(decide(&line("ben", "a", "2"), &[line("ada", "a", "1")], &[]), ["ben", "ada"]);
         assert_eq!(decide(&line("ada", "a", "1"), &[line("ben", "a", "2")], &[]), ["ben"]);
         assert_eq!(decide(&line(VISITOR, "a", "2"), &[line("ada", "a", "1")], &[]), ["ada"]);
-        let report = Event { timestamp_ms: 9_000, context: BTreeMap::new(), ..line(VISITOR, "r", "") };
+        let report = Event { timestamp_ms: 9_000, kind: EventKind::Action, ..line(VISITOR, "r", "") };
         assert_eq!(decide(&report, &[line(GUEST, "a", "")], &[]), [VISITOR, GUEST]);
         assert_eq!(decide(&line(GUEST, "a", ""), &[report], &[]), [VISITOR]);
     }
@@ -228,7 +220,7 @@ mod tests {
     fn an_order_whose_product_is_deleted_follows_its_new_customer() {
         let mut incoming = Event { item_id: ItemId::new("sku").unwrap(), ..line("ben", "a", "") };
         assert_eq!(decide(&incoming, &[line("ada", "a", "")], &[]), ["ben"]);
-        incoming.context.insert(NO_PRODUCT_ID_KEY.to_owned(), "1".to_owned());
+        incoming.kind.change_order(|line| line.lacks_product_id = true);
         assert_eq!(decide(&incoming, &[line("ada", "a", "")], &[]), ["ben", "ada"]);
     }
 

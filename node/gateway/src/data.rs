@@ -11,7 +11,7 @@
 //! | `merge` | merges of visitors into accounts, and writes under aliases |
 //! | `export`, `snapshot` | streams of whole shards, and consistent snapshots of all user shards |
 //! | `recommendation_store` | stored recommendations |
-//! | `deferred_writes` | writes deferred events, served lists and their counts in rounds |
+//! | `write_queue` | appends events, and writes queued events, served lists and their counts in rounds |
 //! | `exposure` | what lists have shown by day, and whether they are narrow |
 //! | `model_search` | searches of a model version, without the stages of a request |
 //! | `purges`, `erasure_list` | receipts of erasures, and the list that a restore applies |
@@ -22,7 +22,6 @@
 //! | `list_cursor` | the cursors of listings |
 
 pub mod attribute_check;
-pub mod deferred_writes;
 pub mod erasure_list;
 pub mod events;
 pub mod export;
@@ -41,3 +40,4 @@ pub mod snapshot;
 pub mod users;
 pub mod verify;
 pub mod warnings;
+pub mod write_queue;

@@ -21,7 +21,6 @@ use crate::identity::principal::Principal;
 use crate::routing::router::ShardRouter;
 use crate::routing::splits::RetiredShards;
 use crate::settings::GatewaySettings;
-use crate::state::deferred_writes::DeferredWriteQueue;
 use crate::state::freshness::{FreshnessSampler, OVERVIEW_PROBING_PERIOD, SampledWrite};
 use crate::state::held_lists::HeldLists;
 use crate::state::known_items::{KnownItems, LocalItems};
@@ -34,6 +33,7 @@ use crate::state::public_items::PublicItems;
 use crate::state::served_lists::ServedLists;
 use crate::state::traffic::TrafficRecorder;
 use crate::state::unused_input::RecentUnusedInput;
+use crate::state::write_queue::{AppendLoad, WriteQueue};
 use bytes::Bytes;
 use collection::CollectionContext;
 use docent_api::NodeLimits;
@@ -133,7 +133,7 @@ struct GatewayInner {
     local_items: OnceLock<Weak<dyn LocalItems>>,
     local_products: OnceLock<Weak<dyn LocalProducts>>,
     public_items: Mutex<PublicItems>,
-    deferred_writes: DeferredWriteQueue,
+    write_queue: WriteQueue,
     list_references: ListReferenceQueue,
     served_lists: ServedLists,
     freshness: FreshnessSampler,
@@ -190,8 +190,6 @@ impl Gateway {
                 leaders: Arc::default(),
                 peer_health: Arc::default(),
                 retired_shards: RetiredShards::default(),
-                append_rounds: Arc::default(),
-                append_load: Default::default(),
             },
             coordinators,
             algorithms,
@@ -207,7 +205,7 @@ impl Gateway {
             local_items: OnceLock::new(),
             local_products: OnceLock::new(),
             public_items: Mutex::default(),
-            deferred_writes: DeferredWriteQueue::default(),
+            write_queue: WriteQueue::default(),
             list_references: ListReferenceQueue::default(),
             freshness: FreshnessSampler::default(),
             clock,
@@ -309,8 +307,12 @@ impl Gateway {
         &self.inner.public_items
     }
 
-    pub fn deferred_writes(&self) -> &DeferredWriteQueue {
-        &self.inner.deferred_writes
+    pub fn write_queue(&self) -> &WriteQueue {
+        &self.inner.write_queue
+    }
+
+    pub(crate) fn append_load(&self) -> &AppendLoad {
+        &self.context.append_load
     }
 
     pub fn served_lists(&self) -> &ServedLists {

@@ -1,6 +1,5 @@
 //! The caches, queues and statistics that a gateway keeps between requests. None of them is durable.
 
-pub mod deferred_writes;
 pub mod freshness;
 pub mod held_lists;
 pub mod known_items;
@@ -13,3 +12,4 @@ pub(crate) mod public_items;
 pub mod served_lists;
 pub mod traffic;
 pub mod unused_input;
+pub mod write_queue;

@@ -55,7 +55,7 @@ impl MemoryGauges {
             requests: self.gateway.pool(CallerClass::Backend).memory_budget.used_bytes() as u64,
             public_requests: self.gateway.pool(CallerClass::Public).memory_budget.used_bytes() as u64,
             known_items: self.gateway.known_items().used_bytes() as u64,
-            deferred_writes: self.gateway.deferred_writes().used_bytes() as u64,
+            deferred_writes: self.gateway.write_queue().used_bytes() as u64,
             held_lists: self.gateway.pools().iter().map(|pool| pool.held_lists.used_bytes() as u64).sum(),
             users: self.active_users.used_bytes(),
             changed_users: self.replicas.all().iter().map(|replica| replica.state.changes().used_bytes()).sum(),

@@ -10,6 +10,7 @@ use crate::routing::router::ShardRouter;
 use crate::state::known_items::KnownItems;
 use crate::state::traffic::TrafficRecorder;
 use crate::state::unused_input::RecentUnusedInput;
+use crate::state::write_queue::AppendLoad;
 use bytes::Bytes;
 use docent_api::operations::Operation;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
@@ -43,6 +44,7 @@ pub(super) struct CollectionContext {
     pub(super) recent_unused_input: Mutex<RecentUnusedInput>,
     pub(super) list_problems: Mutex<Vec<HealthProblem>>,
     pub(super) public_shard_work: ShardWorkLimiter,
+    pub(super) append_load: AppendLoad,
     pub(super) backend_rate: Mutex<RequestRateLimiter>,
     pub(super) public_rate: Mutex<RequestRateLimiter>,
     /// Average size of an item in recent responses, used to reserve memory for the next ones.
@@ -69,6 +71,7 @@ impl GatewayInner {
                 recent_unused_input: Mutex::default(),
                 list_problems: Mutex::default(),
                 public_shard_work: ShardWorkLimiter::new(&self.settings),
+                append_load: AppendLoad::default(),
                 backend_rate: Mutex::default(),
                 public_rate: Mutex::default(),
                 item_bytes_estimate: AtomicUsize::new(INITIAL_ITEM_BYTES_ESTIMATE),

@@ -176,7 +176,7 @@ impl Gateway {
         is_from_browser: bool,
     ) -> bool {
         let class = if is_from_browser { CallerClass::Public } else { CallerClass::Backend };
-        self.deferred_writes().push_list(class, destination, user_id, recommendation)
+        self.write_queue().push_list(class, destination, user_id, recommendation)
     }
 }
 

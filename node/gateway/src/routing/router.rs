@@ -3,14 +3,12 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `append_rounds` | sending the small appends of a busy gateway together |
 //! | `late_writes` | the delay of a write that has waited for a leader |
 //! | [`leader_cache`] | the presumed leader of each shard |
 //! | [`peer_health`] | the load of other nodes, suspect nodes, and the hedging budget |
 //! | `plan` | the choice of a node for each shard of a scatter |
 //! | [`scatter`] | reads of many shards, with retries and hedging |
 
-pub(crate) mod append_rounds;
 mod late_writes;
 pub mod leader_cache;
 pub(crate) mod peer_health;
@@ -20,15 +18,13 @@ pub mod scatter;
 use crate::routing::metadata_view::MetadataView;
 use crate::routing::splits::{self, RetiredShards};
 use crate::settings::GatewaySettings;
-use append_rounds::{AppendLoad, AppendRounds, MAX_SMALL_APPEND_BYTES};
 use bytes::Bytes;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse};
 use docent_rpc::PeerClient;
 use docent_rpc::peer_client::ChunkStream;
-use docent_runtime::{Clock, Deadline, Supervisor, traces};
+use docent_runtime::{Clock, Deadline};
 use docent_types::collection::{STORED_BYTES_FIELD, StorageShare};
-use docent_types::command::UserCommand;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::{CollectionId, Error, ErrorKind, NodeId, Result, ShardId};
 use futures::future::{BoxFuture, FusedFuture};
@@ -37,7 +33,6 @@ use leader_cache::LeaderCache;
 use peer_health::PeerHealth;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -73,8 +68,6 @@ pub struct ShardRouter {
     pub leaders: Arc<LeaderCache>,
     pub(crate) peer_health: Arc<PeerHealth>,
     pub(crate) retired_shards: RetiredShards,
-    pub(crate) append_rounds: Arc<AppendRounds>,
-    pub(crate) append_load: AppendLoad,
 }
 
 /// The state of one search for a leader.
@@ -103,8 +96,6 @@ impl ShardRouter {
             leaders: self.leaders.clone(),
             peer_health: self.peer_health.clone(),
             retired_shards: RetiredShards::default(),
-            append_rounds: self.append_rounds.clone(),
-            append_load: AppendLoad::default(),
         }
     }
 
@@ -139,16 +130,8 @@ impl ShardRouter {
             let mut body = request.encode();
             self.cluster_metadata.borrow().require_format_of(&body)?;
             let started_at = self.clock.monotonic();
-            let append = self.can_join_round(shard, request, &body).then(|| self.append_load.start_append());
-            // Only the first attempt joins a round, which the search for a leader would delay.
-            let should_queue = AtomicBool::new(append.as_ref().is_some_and(|append| append.should_queue));
             loop {
                 let call = |node: NodeId, attempt_deadline: Deadline| {
-                    if should_queue.swap(false, Ordering::Relaxed)
-                        && let Some(queued) = self.append_rounds.enqueue(node, shard, body.clone(), attempt_deadline)
-                    {
-                        return queued;
-                    }
                     let body = late_writes::add_delay(&body, self.clock.monotonic().saturating_sub(started_at));
                     let call_deadline = if retry_policy == RetryPolicy::Read { attempt_deadline } else { deadline };
                     self.peer_client.call_shard(node, body, call_deadline)
@@ -189,21 +172,6 @@ impl ShardRouter {
             return Err(collection.dropped_error());
         }
         collection.ensure_not_full(share)
-    }
-
-    /// Spawns the task that sends small appends in rounds while there are many. Without it, each is sent on its own.
-    pub fn spawn_append_rounds(&self, supervisor: &Supervisor) {
-        self.append_rounds.spawn(self.peer_client.clone(), supervisor);
-    }
-
-    /// Returns true for a small append to a replicated shard. A traced one is sent alone, so that it keeps its spans.
-    fn can_join_round(&self, shard: ShardId, request: &ShardRequest, body: &[u8]) -> bool {
-        let is_append = matches!(request, ShardRequest::WriteUsers { command: UserCommand::Append { .. }, .. });
-        if !is_append || body.len() > MAX_SMALL_APPEND_BYTES || traces::is_sampled() {
-            return false;
-        }
-        let metadata = self.cluster_metadata.borrow();
-        metadata.shard(shard).is_some_and(|placement| placement.replicas.len() > 1)
     }
 
     /// Opens a stream from the leader of `shard`. A failure before the first chunk is retried like a read.

@@ -25,3 +25,4 @@ mod standard_clients;
 mod units;
 mod values;
 mod verify;
+mod write_queue;

@@ -101,6 +101,7 @@ CASES = [
     RuleCase(["DocentTrainingOverdue"], 370, {of_leader("docent_training_oldest_job_timestamp_seconds"): 0}),
     RuleCase(["DocentStoredListsDropped"], 20, {of_node("docent_recommendations_dropped_total"): Rising(1)}),
     RuleCase([], 20, {of_node("docent_recommendations_dropped_total"): "0 9x20"}),
+    RuleCase([], 20, {f'docent_recommendations_dropped_total{{{NODE},reason="evicted"}}': Rising(1)}),
     RuleCase(
         ["DocentModelBelowBaseline"],
         DAY_MINUTES + 5,

@@ -6,7 +6,7 @@
 use crate::settings::NodeSettings;
 use docent_gateway::gateway::pool::public_memory_bytes;
 use docent_gateway::state::known_items::MAX_BYTES_PER_KNOWN_ITEM;
-use docent_gateway::state::{deferred_writes, held_lists};
+use docent_gateway::state::{held_lists, write_queue};
 
 const MIB: u64 = 1 << 20;
 /// Users and items each have one active memtable, and up to four that are being flushed.
@@ -47,8 +47,8 @@ impl MemoryParts {
             requests,
             public_requests: public_memory_bytes(requests as usize) as u64,
             known_items: share(10, gateway.known_items_max.saturating_mul(MAX_BYTES_PER_KNOWN_ITEM) as u64),
-            deferred_writes: share(30, deferred_writes::MAX_BYTES as u64),
-            held_lists: share(20, 2 * held_lists::MAX_BYTES as u64),
+            deferred_writes: share(30, write_queue::MAX_BYTES as u64),
+            held_lists: share(20, 2 * held_lists::DEFAULT_MAX_BYTES as u64),
             users: share(70, serving.user_cache_bytes),
             changed_users: share(10, 64 * MIB),
             uncounted_users: share(20, 128 * MIB),

@@ -282,7 +282,7 @@ groups:
           runbook_url: docs/runbooks.md#docenteventsstopped
 
       - alert: DocentStoredListsDropped
-        expr: increase(docent_recommendations_dropped_total[10m]) > 0
+        expr: increase(docent_recommendations_dropped_total{reason!~"evicted|expired"}[10m]) > 0
         for: 15m
         labels:
           severity: warning

@@ -60,7 +60,7 @@ pub fn register_counters() {
     let unused_reasons: Vec<&str> = UnusedReason::ALL.iter().map(|reason| reason.name()).collect();
     register_counter("docent_collector_unused_total", &[("reason", &unused_reasons)]);
 
-    let drop_reasons = ["queue_full", "write_failed", "consent_unknown"];
+    let drop_reasons = ["queue_full", "write_failed", "consent_unknown", "evicted", "expired"];
     register_counter("docent_recommendations_dropped_total", &[("reason", &drop_reasons)]);
 
     register_counter("docent_connections_evicted_total", &[("port", &["query"]), ("reason", &["slow", "memory"])]);

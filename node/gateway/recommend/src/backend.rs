@@ -245,12 +245,11 @@ impl PipelineBackend for GatewayBackend<'_> {
     }
 
     fn hold_recommendation(&self, user_id: UserId, recommendation: StoredRecommendation) {
-        self.gateway.held_lists().insert(
-            self.view.collection.id,
-            user_id,
-            recommendation,
-            self.gateway.clock().monotonic(),
-        );
+        let now = self.gateway.clock().monotonic();
+        let evicted_count = self.gateway.held_lists().insert(self.view.collection.id, user_id, recommendation, now);
+        if evicted_count > 0 {
+            count_dropped("evicted", evicted_count);
+        }
     }
 
     fn count_dropped_recommendation(&self, reason: &'static str) {

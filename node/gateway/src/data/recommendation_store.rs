@@ -6,9 +6,9 @@
 use crate::gateway::Gateway;
 use crate::routing::router::RetryPolicy;
 use crate::routing::splits::WrittenProposal;
-use crate::state::deferred_writes::ListBatch;
 use crate::state::held_lists;
 use crate::state::list_references::ReferenceBatchKey;
+use crate::state::write_queue::ListBatch;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::ServiceId;
 use docent_proto::internal::held_lists::{ListReference, StoreHeldListsRequest};
@@ -58,7 +58,7 @@ impl<'a> RecommendationStore<'a> {
             tokio::time::sleep(held_lists::EXPIRY_INTERVAL).await; // An idle gateway must forget its lists too.
             self.gateway.forget_deleted_collections();
             for pool in self.gateway.pools() {
-                pool.held_lists.expire(self.gateway.clock().monotonic());
+                count_dropped("expired", pool.held_lists.expire(self.gateway.clock().monotonic()));
             }
         }
     }

@@ -1,6 +1,5 @@
 //! The bounded queue of events' references to lists that other nodes hold.
 
-use crate::state::held_lists::MAX_HELD_LISTS;
 use docent_proto::internal::held_lists::ListReference;
 use docent_types::{CollectionId, NodeId};
 use parking_lot::Mutex;
@@ -10,6 +9,7 @@ use tokio::sync::Notify;
 
 /// How long to wait for a batch to fill.
 const LINGER: Duration = Duration::from_millis(100);
+const MAX_BATCH_REFERENCES: usize = 5_000;
 
 /// What the references of one call share. Each batch has its own limit, so browsers cannot displace the backend's
 /// references, nor one collection those of another.
@@ -32,7 +32,7 @@ impl ListReferenceQueue {
     pub(crate) fn push(&self, key: ReferenceBatchKey, reference: ListReference) -> bool {
         let mut batches = self.batches.lock();
         let batch = batches.entry(key).or_default();
-        if batch.len() >= MAX_HELD_LISTS {
+        if batch.len() >= MAX_BATCH_REFERENCES {
             return batch.contains(&reference);
         }
         batch.insert(reference);
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn a_flood_from_browsers_is_bounded_and_leaves_room_for_the_backend() {
         let queue = ListReferenceQueue::default();
-        for number in 0..MAX_HELD_LISTS as u64 {
+        for number in 0..MAX_BATCH_REFERENCES as u64 {
             assert!(push(&queue, true, number));
         }
         assert!(!push(&queue, true, u64::MAX));

@@ -21,7 +21,7 @@ use docent_gateway::data::purges::PurgeAccess;
 use docent_gateway::data::recommendation_store::RecommendationStore;
 use docent_gateway::data::repeated_ids;
 use docent_gateway::data::retention::RetentionCheck;
-use docent_gateway::data::users::{EventsPage, UserAccess, no_such_user};
+use docent_gateway::data::users::{EventCount, EventsPage, UserAccess, no_such_user};
 use docent_gateway::identity::pseudonyms::{IdTranslator, for_field};
 use docent_gateway::routing::batch;
 use docent_gateway::routing::concurrent::try_join_all;
@@ -95,7 +95,7 @@ impl<'a> UserHandlers<'a> {
         profile.validate()?;
         let read_stored = async {
             Ok(UserAccess::new(self.gateway)
-                .read_person(&profile.user_id, deadline)
+                .read_person(&profile.user_id, EventCount::Skipped, deadline)
                 .await?
                 .ok_or_else(no_such_user)?
                 .attributes)
@@ -137,16 +137,28 @@ impl<'a> UserHandlers<'a> {
         Box::pin(async move { Ok(self.get_user_with_revision(user_id).await?.0) })
     }
 
+    /// Like [`UserHandlers::get_user`], but with [`EventCount::Skipped`], so a long history does not slow it down.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such user.
+    pub fn get_profile(self, user_id: UserId) -> BoxFuture<'a, Result<User>> {
+        Box::pin(async move { Ok(self.read_person(user_id, EventCount::Skipped).await?.0) })
+    }
+
     /// Like [`UserHandlers::get_user`], but also returns the revision that conditional writes compare.
     ///
     /// # Errors
     /// `NotFound` if there is no such user.
     pub fn get_user_with_revision(self, named_id: UserId) -> BoxFuture<'a, Result<(User, u64)>> {
+        self.read_person(named_id, EventCount::Included)
+    }
+
+    fn read_person(self, named_id: UserId, count: EventCount) -> BoxFuture<'a, Result<(User, u64)>> {
         let work = async move {
             let mut ids = self.gateway.id_translator();
             let user_id = ids.identify_user(named_id.as_str())?;
             let user = UserAccess::new(self.gateway)
-                .read_person(&user_id, self.gateway.query_deadline(0))
+                .read_person(&user_id, count, self.gateway.query_deadline(0))
                 .await?
                 .ok_or_else(no_such_user)?;
             let revision = user_revision(user.clone());

@@ -5,7 +5,7 @@
 //! can name, and `data::events::browser` has the rules for events.
 
 use crate::RecommendHandlers;
-use docent_gateway::data::users::UserAccess;
+use docent_gateway::data::users::{EventCount, UserAccess};
 use docent_gateway::identity::browser::{check_browser_limit, permission_denied, redact_error, refuse_server_field};
 use docent_gateway::identity::principal::Principal;
 use docent_pipeline::session::SessionToken;
@@ -109,7 +109,7 @@ impl RecommendHandlers<'_> {
         let Ok(user_id) = self.gateway.id_translator().identify_user(visitor) else { return false };
         // A failed read must not cost the rows. The visitor's next page asks again.
         let deadline = deadline.at_most(deadline.remaining() / 2);
-        let person = UserAccess::new(self.gateway).read_person(&user_id, deadline).await;
+        let person = UserAccess::new(self.gateway).read_person(&user_id, EventCount::Skipped, deadline).await;
         matches!(person, Ok(Some(person)) if person.consent == Consent::default())
     }
 

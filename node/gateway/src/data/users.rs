@@ -10,6 +10,7 @@ use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::id::SESSION_USER_PREFIX;
+use docent_types::upgrade::Feature;
 use docent_types::user::User;
 use docent_types::user_export::StoredUserPage;
 use docent_types::{Error, ErrorKind, EventId, Result, ShardId, UserId};
@@ -17,6 +18,14 @@ use futures::future::BoxFuture;
 
 /// A page of events, and the id after which the next page starts, if there is one.
 pub type EventsPage = (Vec<Event>, Option<EventId>);
+
+/// Whether a read of a user counts their events, which takes time in proportion to their history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventCount {
+    Included,
+    /// [`User::events`] has no meaning.
+    Skipped,
+}
 
 /// Reads and writes the user shards. All ids are pseudonyms.
 #[derive(Clone, Copy)]
@@ -75,23 +84,34 @@ impl<'a> UserAccess<'a> {
         })
     }
 
-    /// Reads the record that is stored under `user_id`, without following an alias.
+    /// Reads the record that is stored under `user_id`, without following an alias, and with [`EventCount::Skipped`].
     pub fn read_user(self, user_id: &'a UserId, deadline: Deadline) -> BoxFuture<'a, Result<Option<User>>> {
-        Box::pin(async move {
-            let view = self.gateway.metadata_view()?;
-            let shard = view.user_shard(user_id)?;
-            let request = ShardRequest::GetUser { shard, user_id: user_id.clone() };
-            match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
-                ShardResponse::User(user) => Ok(user),
-                _ => Err(unexpected_shard_response(shard)),
-            }
-        })
+        Box::pin(self.read_record(user_id, EventCount::Skipped, deadline))
+    }
+
+    async fn read_record(self, user_id: &UserId, count: EventCount, deadline: Deadline) -> Result<Option<User>> {
+        let view = self.gateway.metadata_view()?;
+        let shard = view.user_shard(user_id)?;
+        let request = if count == EventCount::Skipped && view.cluster_metadata.supports(Feature::UserProfileReads) {
+            ShardRequest::GetUserProfile { shard, user_id: user_id.clone() }
+        } else {
+            ShardRequest::GetUser { shard, user_id: user_id.clone() }
+        };
+        match self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
+            ShardResponse::User(user) => Ok(user),
+            _ => Err(unexpected_shard_response(shard)),
+        }
     }
 
     /// Reads a user as `UserHandlers::get_user` shows it.
-    pub fn read_person(self, user_id: &'a UserId, deadline: Deadline) -> BoxFuture<'a, Result<Option<User>>> {
+    pub fn read_person(
+        self,
+        user_id: &'a UserId,
+        count: EventCount,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<Option<User>>> {
         Box::pin(async move {
-            let Some(user) = self.read_user(user_id, deadline).await? else { return Ok(None) };
+            let Some(user) = self.read_record(user_id, count, deadline).await? else { return Ok(None) };
             let Some(account_id) = &user.merged_into else { return Ok(Some(user)) };
             match self.read_user(account_id, deadline).await? {
                 Some(account) if account.merged.contains(user_id) => Ok(Some(User {

@@ -10,9 +10,11 @@ pub(super) fn describe(request: &ShardRequest) {
         return;
     }
     match request {
-        ShardRequest::WriteUsers { shard, .. } => describe_user_write(*shard),
+        ShardRequest::WriteUsers { shard, .. } => record("write_users", &[*shard]),
         ShardRequest::WriteItems { shard, .. } => record("write_items", &[*shard]),
-        ShardRequest::GetUser { shard, .. } => record("get_user", &[*shard]),
+        ShardRequest::GetUser { shard, .. } | ShardRequest::GetUserProfile { shard, .. } => {
+            record("get_user", &[*shard])
+        }
         ShardRequest::UserEvents { shard, .. } => record("user_events", &[*shard]),
         ShardRequest::UserState { shard, .. } => record("user_state", &[*shard]),
         ShardRequest::ReplicaBlocks { shard, .. } => record("replica_blocks", &[*shard]),
@@ -50,13 +52,6 @@ pub(super) fn describe(request: &ShardRequest) {
     }
     if let Some(version) = model_version(request) {
         traces::record(Attribute::ModelVersion(version));
-    }
-}
-
-/// Describes a write to a user shard, which need not have been decoded.
-pub(super) fn describe_user_write(shard: ShardId) {
-    if traces::is_sampled() {
-        record("write_users", &[shard]);
     }
 }
 

@@ -4,7 +4,7 @@ use super::UserHandlers;
 use docent_api::operations::Operation;
 use docent_api::purges::DeleteUserResponse;
 use docent_gateway::data::attribute_check::{assigned_attributes, check_changed_attributes};
-use docent_gateway::data::users::{UserAccess, no_such_user};
+use docent_gateway::data::users::{EventCount, UserAccess, no_such_user};
 use docent_placement::hash::user_revision;
 use docent_types::command::{UserCommand, revision_mismatch_error};
 use docent_types::schema::check_attributes;
@@ -118,7 +118,7 @@ impl<'a> UserHandlers<'a> {
 
     async fn read_user_at_revision(self, user_id: &UserId, revision: u64) -> Result<User> {
         let user = UserAccess::new(self.gateway)
-            .read_person(user_id, self.gateway.write_deadline())
+            .read_person(user_id, EventCount::Skipped, self.gateway.write_deadline())
             .await?
             .ok_or_else(no_such_user)?;
         if user_revision(user.clone()) == revision { Ok(user) } else { Err(revision_mismatch_error()) }

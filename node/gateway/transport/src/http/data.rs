@@ -106,7 +106,7 @@ pub(super) async fn put_user(
     let profile = UserProfile { user_id: user_id.clone(), attributes: body.attributes.into_texts() };
     profile.validate()?;
     let read_stored = async {
-        Ok(app.gateway.for_internal_read(Role::PersonalData).users().get_user(user_id.clone()).await?.attributes)
+        Ok(app.gateway.for_internal_read(Role::PersonalData).users().get_profile(user_id.clone()).await?.attributes)
     };
     check_changed_attributes(&app.gateway.current_schema().attributes.users, &profile.attributes, read_stored).await?;
     let blocks = body.blocks.map(|blocks| parse_item_ids("blocks", blocks)).transpose()?;
@@ -267,7 +267,7 @@ pub(super) async fn put_consent(
 }
 
 pub(super) async fn get_consent(State(app): State<HttpState>, path: PathSegment) -> JsonResult<Consent> {
-    Ok(axum::Json(app.gateway.users().get_user(parse_user_id(path)?).await?.consent.into()))
+    Ok(axum::Json(app.gateway.users().get_profile(parse_user_id(path)?).await?.consent.into()))
 }
 
 pub(super) async fn put_blocks(
@@ -281,7 +281,7 @@ pub(super) async fn put_blocks(
 }
 
 pub(super) async fn get_blocks(State(app): State<HttpState>, path: PathSegment) -> JsonResult<BlockList> {
-    let blocks = app.gateway.users().get_user(parse_user_id(path)?).await?.blocks;
+    let blocks = app.gateway.users().get_profile(parse_user_id(path)?).await?.blocks;
     Ok(axum::Json(BlockList { item_ids: blocks.into_iter().map(Into::into).collect() }))
 }
 

@@ -20,6 +20,17 @@ fn user_read_recipients(fake: &FakeCluster) -> Vec<NodeId> {
     fake.recipients(|request| matches!(request, ShardRequest::GetUser { .. }))
 }
 
+#[tokio::test]
+async fn a_read_of_a_profile_counts_no_events_once_every_node_knows_its_request() {
+    let format = docent_types::upgrade::Feature::UserProfileReads.format();
+    for (format, counting_read_count) in [(format - 1, 1), (format, 0)] {
+        let fake = FakeCluster::new();
+        fake.state().metadata.upgrade.finalized_format = Some(format);
+        assert_eq!(fake.gateway().users().get_profile(user_id("ann")).await.unwrap().consent, Consent::default());
+        assert_eq!(user_read_recipients(&fake).len(), counting_read_count);
+    }
+}
+
 fn user_write_count(fake: &FakeCluster) -> usize {
     fake.recipients(|request| matches!(request, ShardRequest::WriteUsers { .. })).len()
 }

@@ -4,6 +4,7 @@ use crate::fake_cluster::*;
 use docent_gateway::Gateway;
 use docent_gateway::data::events::{EventInput, EventResult};
 use docent_gateway::data::write_queue;
+use docent_transport::HandlerGroups;
 use docent_types::Keyspace;
 use futures::future::join_all;
 use std::time::Duration;

@@ -4,6 +4,7 @@ use crate::fake_cluster::*;
 use docent_gateway::Gateway;
 use docent_gateway::data::events::{EventInput, EventResult};
 use docent_gateway::data::write_queue;
+use docent_runtime::{OnExit, Supervisor};
 use docent_transport::HandlerGroups;
 use docent_types::Keyspace;
 use futures::future::join_all;
@@ -27,7 +28,8 @@ async fn only_the_appends_of_a_busy_gateway_share_an_entry_and_a_shard_without_a
     let stranded_user = names.find(|name| shard_for_id(Keyspace::Users, name) != anns_shard).unwrap();
     fake.state().leaders.remove(&shard_for_id(Keyspace::Users, &stranded_user));
     let gateway = fake.gateway();
-    tokio::spawn(write_queue::run_writer(gateway.clone()));
+    let supervisor = Supervisor::new();
+    supervisor.spawn_cancellable("write queue", OnExit::Log, write_queue::run_writer(gateway.clone()));
     tokio::task::yield_now().await;
 
     let quiet = join_all([0, 1].map(|number| ingest(&gateway, "ann", number))).await;

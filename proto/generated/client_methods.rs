@@ -364,6 +364,10 @@ pub fn import_items(&mut self, request: impl IntoRequest<crate::v1::ImportItemsR
 pub fn import_events(&mut self, request: impl IntoRequest<crate::v1::IngestEventsRequest>) -> GrpcCall<crate::v1::IngestEventsResponse> {
     self.unary("/docent.v1.Docent/ImportEvents", request.into_request())
 }
+#[doc = " Stores a batch of events like IngestEvents with `replace`, but takes them as columns, which costs less. It suits\n bulk loads whose events are grouped by user. Browsers cannot call it.\n"]
+pub fn ingest_event_columns(&mut self, request: impl IntoRequest<crate::v1::IngestEventColumnsRequest>) -> GrpcCall<crate::v1::IngestEventColumnsResponse> {
+    self.unary("/docent.v1.Docent/IngestEventColumns", request.into_request())
+}
 #[doc = " Creates items, or changes the fields that each update mentions. Each update is atomic, and is applied or rejected\n independently of the others. An update never reverses a take-down.\n"]
 pub fn import_item_updates(&mut self, request: impl IntoRequest<crate::v1::ImportItemUpdatesRequest>) -> GrpcCall<crate::v1::ImportUpdatesResponse> {
     self.unary("/docent.v1.Docent/ImportItemUpdates", request.into_request())

@@ -80,6 +80,92 @@ pub struct IngestEventsResponse {
     #[prost(message, repeated, tag = "2")]
     pub warnings: ::prost::alloc::vec::Vec<EventWarning>,
 }
+/// A text for each row. If all its fields are empty, so is every row's text.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TextColumn {
+    /// Texts in UTF-8, one after the other.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub texts: ::prost::bytes::Bytes,
+    /// The length of each text in bytes.
+    #[prost(fixed32, repeated, tag = "2")]
+    pub lengths: ::prost::alloc::vec::Vec<u32>,
+    /// For each row, the index of its text. If this is empty, the texts are those of the rows, in order.
+    #[prost(fixed32, repeated, tag = "3")]
+    pub indexes: ::prost::alloc::vec::Vec<u32>,
+}
+/// Up to 10,000 events, whose fields mean what they do in `Event`. With all repetitions written out, their texts may
+/// have 8 MiB. Numbers have a fixed width, so that they take no more memory than they have bytes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IngestEventColumnsRequest {
+    /// The first `event_counts\[0\]` events are those of the first user, and so on. A user may appear again.
+    #[prost(message, optional, tag = "1")]
+    pub user_ids: ::core::option::Option<TextColumn>,
+    #[prost(fixed32, repeated, tag = "2")]
+    pub event_counts: ::prost::alloc::vec::Vec<u32>,
+    /// These have a row for each event.
+    #[prost(message, optional, tag = "3")]
+    pub event_ids: ::core::option::Option<TextColumn>,
+    #[prost(message, optional, tag = "4")]
+    pub item_ids: ::core::option::Option<TextColumn>,
+    #[prost(message, optional, tag = "5")]
+    pub types: ::core::option::Option<TextColumn>,
+    #[prost(message, optional, tag = "6")]
+    pub session_ids: ::core::option::Option<TextColumn>,
+    #[prost(message, optional, tag = "7")]
+    pub recommendation_ids: ::core::option::Option<TextColumn>,
+    /// A byte for each event: the sum of 1 if it has a time, 2 if it has a value, and 4 if it has a position.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub presence: ::prost::bytes::Bytes,
+    /// These have an entry for each event that has the field.
+    #[prost(sfixed64, repeated, tag = "9")]
+    pub timestamps_ms: ::prost::alloc::vec::Vec<i64>,
+    #[prost(float, repeated, tag = "10")]
+    pub values: ::prost::alloc::vec::Vec<f32>,
+    #[prost(fixed32, repeated, tag = "11")]
+    pub positions: ::prost::alloc::vec::Vec<u32>,
+    /// The number of each event's context entries. It may be empty if no event has any.
+    #[prost(fixed32, repeated, tag = "12")]
+    pub context_sizes: ::prost::alloc::vec::Vec<u32>,
+    /// These have a row for each context entry.
+    #[prost(message, optional, tag = "13")]
+    pub context_keys: ::core::option::Option<TextColumn>,
+    #[prost(message, optional, tag = "14")]
+    pub context_values: ::core::option::Option<TextColumn>,
+    /// The number that RecordImport assigned to the events' import, or 0.
+    #[prost(uint32, tag = "15")]
+    pub import: u32,
+    /// If true, the events are stored as by ImportEvents, which needs its permissions.
+    #[prost(bool, tag = "16")]
+    pub is_export: bool,
+    /// A random number that is the same in all retries of this batch, on any node, or 0. A prompt retry of the batch, or
+    /// of its unresolved events, then gets the outcomes of the attempt that stored them, and not `duplicate`.
+    #[prost(fixed64, tag = "17")]
+    pub batch_key: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IngestEventColumnsResponse {
+    /// A byte for each event: 0 `accepted`, 1 `duplicate`, 2 `not_collected`, 3 `erased`, 4 `expired`, 5 `rejected` or
+    /// 6 `unknown`.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub outcomes: ::prost::bytes::Bytes,
+    /// The errors of the rejected and unknown events, ordered by index.
+    #[prost(message, repeated, tag = "2")]
+    pub errors: ::prost::alloc::vec::Vec<EventError>,
+    #[prost(message, repeated, tag = "3")]
+    pub warnings: ::prost::alloc::vec::Vec<EventWarning>,
+    /// The number of shards that remember outcomes by `batch_key`. If it is 0, as before an upgrade is finalized, or has
+    /// changed since an earlier attempt, that attempt's events may be reported as duplicates.
+    #[prost(uint32, tag = "4")]
+    pub remembering_shards: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EventError {
+    /// The event's index in the request.
+    #[prost(uint32, tag = "1")]
+    pub index: u32,
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<ErrorDetail>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EventWarning {
     #[prost(string, tag = "1")]
@@ -1570,6 +1656,9 @@ pub struct Cluster {
     /// Why model updates are paused, or what the next one waits for.
     #[prost(string, tag = "41")]
     pub model_updates_reason: ::prost::alloc::string::String,
+    /// The percentage of the stored events that are converted to `format`. Absent unless a migration is under way.
+    #[prost(uint32, optional, tag = "42")]
+    pub event_migration_percent: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HealthProblem {

@@ -93,6 +93,7 @@ async fn import_erasures(&self, request: crate::v1::ErasurePage) -> GrpcResult<c
 async fn import_users(&self, request: crate::v1::ImportUsersRequest) -> GrpcResult<crate::v1::ImportUsersResponse>;
 async fn import_items(&self, request: crate::v1::ImportItemsRequest) -> GrpcResult<crate::v1::ImportItemsResponse>;
 async fn import_events(&self, request: crate::v1::IngestEventsRequest) -> GrpcResult<crate::v1::IngestEventsResponse>;
+async fn ingest_event_columns(&self, request: crate::v1::IngestEventColumnsRequest) -> GrpcResult<crate::v1::IngestEventColumnsResponse>;
 async fn import_item_updates(&self, request: crate::v1::ImportItemUpdatesRequest) -> GrpcResult<crate::v1::ImportUpdatesResponse>;
 async fn import_user_updates(&self, request: crate::v1::ImportUserUpdatesRequest) -> GrpcResult<crate::v1::ImportUpdatesResponse>;
 async fn undo_import(&self, request: crate::v1::UndoImportRequest) -> GrpcResult<crate::v1::UndoImportProgress>;
@@ -213,6 +214,7 @@ Some(match path {
 "/docent.v1.Docent/ImportUsers" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.import_users(decode_request(bytes)?)))),
 "/docent.v1.Docent/ImportItems" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.import_items(decode_request(bytes)?)))),
 "/docent.v1.Docent/ImportEvents" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.import_events(decode_request(bytes)?)))),
+"/docent.v1.Docent/IngestEventColumns" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.ingest_event_columns(decode_request(bytes)?)))),
 "/docent.v1.Docent/ImportItemUpdates" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.import_item_updates(decode_request(bytes)?)))),
 "/docent.v1.Docent/ImportUserUpdates" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.import_user_updates(decode_request(bytes)?)))),
 "/docent.v1.Docent/UndoImport" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.undo_import(decode_request(bytes)?)))),

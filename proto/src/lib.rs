@@ -7,6 +7,7 @@
 //! | [`internal`] | the bodies inside those envelopes |
 //! | [`client`], [`server`] | the client of [`v1`], and the dispatcher of its server |
 //! | [`convert`] | conversions between [`v1`] and the domain types |
+//! | [`event_columns`] | a batch of events as columns |
 //! | [`codec`] | a gRPC codec that limits the number of fields in a message |
 //! | [`decoded_size`] | the memory that a request will take, estimated before it is decoded |
 
@@ -17,6 +18,7 @@ pub mod client;
 pub mod codec;
 pub mod convert;
 pub mod decoded_size;
+pub mod event_columns;
 pub mod internal;
 pub mod server;
 

@@ -3,9 +3,12 @@
 //!
 //! The rows are invented. The columns and their quirks are as quoted by the datasets' publishers and users.
 
-use crate::support::start_cluster;
+use crate::support::{eventually, start_cluster};
 use docent_chaos::docs::{code_block, workspace_root};
 use docent_chaos::test_cluster::{self, TestCluster};
+use docent_client::{ClusterClient, GrpcClient};
+use docent_proto::event_columns::{EventColumnsWriter, OUTCOME_NAMES};
+use docent_proto::v1;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use parquet::data_type::{ByteArray, ByteArrayType, DoubleType};
@@ -17,6 +20,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 const DOCUMENT: &str = "docs/reference/import-formats.md";
 
@@ -485,4 +489,41 @@ fn public_dataset_formats_and_problem_files_are_imported_correctly() {
     assert_eq!(item("gorse:repo")["is_taken_down"], true, "a hidden item must be taken down");
     let rocket = item("1000");
     assert_eq!((&rocket["categories"][0], &rocket["attributes"]["available"]), (&json!("1338"), &json!("0")));
+}
+
+#[test]
+fn a_retried_batch_gets_its_first_outcomes_from_another_node_after_a_crash() {
+    let mut cluster = start_cluster();
+    let addresses = cluster.addresses();
+    let event = |number: usize| v1::Event {
+        event_id: format!("e{number}"),
+        user_id: format!("u{}", number / 10),
+        item_id: "tea".to_owned(),
+        timestamp_ms: Some(1_700_000_000_000),
+        ..Default::default()
+    };
+    let events: Vec<v1::Event> = (0..200).map(event).collect();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    // Returns the outcomes once all are final.
+    let send = |node: usize, events: &[v1::Event], batch_key: u64| {
+        let client = ClusterClient::new(&addresses[node..=node], Duration::from_secs(30)).unwrap();
+        let mut columns = EventColumnsWriter::default();
+        events.iter().for_each(|event| columns.push_event(event));
+        let request = v1::IngestEventColumnsRequest { batch_key, ..columns.finish() };
+        let outcomes = std::cell::OnceCell::new();
+        eventually("every event has an outcome", || {
+            match runtime.block_on(client.call_idempotent(GrpcClient::ingest_event_columns, request.clone())) {
+                Ok(response) if response.errors.is_empty() => outcomes.set(response.outcomes).is_ok(),
+                _ => false,
+            }
+        });
+        outcomes.into_inner().unwrap().iter().map(|code| OUTCOME_NAMES[usize::from(*code)]).collect::<Vec<_>>()
+    };
+    assert_eq!(send(0, &events[..50], 1), ["accepted"; 50]);
+    let expected = [vec!["duplicate"; 50], vec!["accepted"; 150]].concat();
+    assert_eq!(send(0, &events, 2), expected);
+
+    cluster.nodes[0].kill().unwrap();
+    assert_eq!(send(1, &events, 2), expected);
+    assert_eq!(send(2, &events, 3), ["duplicate"; 200]);
 }

@@ -26,6 +26,7 @@ const MATRIX: &str = "
     DELETE /v1/users/{id}/events                   | ingest operate personal-data
     DELETE /v1/users/{id}/events/{event_id}        | ingest personal-data
     IngestEvents                                   | ingest publishable token
+    IngestEventColumns                             | ingest
     ListUserEvents                                 | personal-data
     GET /v1/users/{id}/export                      | personal-data
     ExportUser                                     | personal-data

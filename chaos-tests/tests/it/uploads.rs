@@ -82,17 +82,20 @@ fn uploaded_files_are_imported_as_by_the_command_and_can_be_inspected() {
     assert_eq!(ingest_client.post("/v1/imports:upload", &chunk_request(&movies, &responses[0])).unwrap().0, 403);
     assert_eq!(must(client.get("/v1/items/295"))["published"], "1995-01-01T00:00:00Z");
 
-    // Consent applies, and a repeated chunk adds nothing.
+    // Consent applies, and a repeated chunk has the counts of its first attempt.
     upload(&ingest_client, "users.jsonl", "{\"uid\":\"person-1\",\"city\":\"Ulm\"}\n");
     assert_eq!(must(client.get("/v1/users/person-1"))["attributes"]["city"], "Ulm");
     must(client.put("/v1/users/person-1/consent", &json!({ "collect": false, "recommend": true, "train": true })));
     let responses = upload(&client, "ratings.csv", &ratings);
     let stored_count = (USER_COUNT - 1) * RATINGS_PER_USER;
-    let [started, _, finished] = &responses[..] else { panic!("{responses:?} are not three responses") };
+    let [started, first_chunk, finished] = &responses[..] else { panic!("{responses:?} are not three responses") };
     assert_eq!(finished["counts"]["accepted"], stored_count);
     assert_eq!(finished["counts"]["not_collected"], RATINGS_PER_USER);
     assert_eq!(finished["rejected"][0]["line"], ratings.lines().count());
-    assert_eq!(must(client.post("/v1/imports:upload", &chunk_request(&ratings, started)))["counts"]["accepted"], 0);
+    assert_eq!(
+        must(client.post("/v1/imports:upload", &chunk_request(&ratings, started)))["counts"],
+        first_chunk["counts"]
+    );
     assert_eq!(must(client.get("/v1/schema"))["types"]["rating"]["scale"], json!([1.0, 10.0]));
 
     // The command finds the same events.

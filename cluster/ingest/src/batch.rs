@@ -35,6 +35,18 @@ impl<T: ImportRecord> NumberedRecords<T> {
     }
 }
 
+/// Sorts rows stably by the users of their events, because a shard stores a user's events more cheaply together. If
+/// there are order lines, which may move between users, the rows stay as they are.
+pub fn group_by_user<T>(rows: &mut [T], event_of: impl Fn(&T) -> Option<&v1::Event>) {
+    if rows.iter().filter_map(&event_of).all(|event| event.ordering_key().is_none()) {
+        rows.sort_by(|a, b| event_of(a).map(user_or_session).cmp(&event_of(b).map(user_or_session)));
+    }
+}
+
+fn user_or_session(event: &v1::Event) -> &str {
+    if event.user_id.is_empty() { &event.session_id } else { &event.user_id }
+}
+
 /// The result of sending one record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecordOutcome {
@@ -106,11 +118,13 @@ pub struct BatchResult {
     pub outcomes: Vec<RecordOutcome>,
     /// The cluster's warnings about accepted records, each with a record count.
     pub warnings: Vec<(String, u64)>,
+    /// The number of shards that would give a retry of the batch these outcomes again, or 0 if none would.
+    pub remembering_shards: u32,
 }
 
 impl From<Vec<RecordOutcome>> for BatchResult {
     fn from(outcomes: Vec<RecordOutcome>) -> BatchResult {
-        BatchResult { outcomes, warnings: Vec::new() }
+        BatchResult { outcomes, ..BatchResult::default() }
     }
 }
 
@@ -133,7 +147,7 @@ impl BatchResult {
             let cause = if replace { "replacing records" } else { "an empty cell or a null" };
             warnings.push((format!("{cause} removed stored values"), u64::from(response.removals)));
         }
-        Ok(BatchResult { outcomes, warnings })
+        Ok(BatchResult { outcomes, warnings, ..BatchResult::default() })
     }
 }
 

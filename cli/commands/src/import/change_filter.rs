@@ -3,13 +3,13 @@
 //! An item is compared with the stored one, so nothing has to survive a restart, and a change from elsewhere is
 //! corrected. Other records are compared with the previous round. Only hashes of 64 bits are kept.
 
-use crate::import::sender::BatchSender;
+use crate::import::sender::{BatchSender, SendAttempt};
 use docent_ingest::batch::{BatchResult, RecordOutcome};
 use docent_ingest::row::EntityUpdate;
 use docent_proto::v1;
 use docent_shard::left_catalog_expiry_ms;
 use docent_types::Error;
-use docent_types::context::UNDATED_KEY;
+use docent_types::legacy::reserved_keys::UNDATED_KEY;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -125,7 +125,7 @@ impl ChangeFilter {
     pub fn send_changes<'a, T: ComparableRecord>(
         &'a self,
         sender: &'a dyn BatchSender<T>,
-        node: usize,
+        attempt: SendAttempt,
         batch: &'a [T],
     ) -> BoxFuture<'a, Result<BatchResult, Error>> {
         let pending = self.select_changes(batch);
@@ -135,14 +135,14 @@ impl ChangeFilter {
             if records.is_empty() {
                 return Ok(BatchResult::from(outcomes));
             }
-            let sent = sender.send_batch(node, &records).await?;
+            let sent = sender.send_batch(attempt, &records).await?;
             for (write, outcome) in pending.into_iter().zip(sent.outcomes) {
                 if !matches!(outcome, RecordOutcome::Retry { .. } | RecordOutcome::Rejected(_)) {
                     self.round.lock().settled_writes.insert(write.key, write.hash);
                 }
                 outcomes[write.batch_index] = outcome;
             }
-            Ok(BatchResult { outcomes, warnings: sent.warnings })
+            Ok(BatchResult { outcomes, warnings: sent.warnings, remembering_shards: sent.remembering_shards })
         }
         .boxed()
     }

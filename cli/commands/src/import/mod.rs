@@ -1,6 +1,7 @@
 //! Sends the records that [`docent_ingest`] reads to a cluster, and reports the outcome.
 //!
-//! Memory use is bounded whatever the size of a source, because only a few batches are held at a time.
+//! Memory use is bounded whatever the size of a source, because only a few batches and one run of the sorter
+//! are held at a time.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -13,6 +14,9 @@
 //! | [`sql`] | running queries over files and SQLite databases |
 //! | [`temporary_file`] | keeping data that arrives only once |
 //! | [`generated`] | synthetic datasets as import sources |
+//! | [`batch_reader`] | turning the rows of a source into batches |
+//! | [`event_sorter`] | sorting events by user in bounded memory |
+//! | [`packed_event`] | the compact form in which events are sorted |
 //! | [`pipeline`] | reading ahead, concurrency, retries and progress |
 //! | [`sender`] | sending one batch over gRPC |
 //! | [`change_filter`] | sending only the records that differ, for a source that is polled |
@@ -25,14 +29,17 @@
 //! | [`report`] | rejected lines and the final summary |
 
 pub mod attributes;
+pub mod batch_reader;
 pub mod bucket_files;
 pub mod catalog_probe;
 pub mod change_filter;
 pub mod command_line;
 pub mod connector_health;
 pub mod event_preview;
+pub mod event_sorter;
 pub mod generated;
 pub mod inputs;
+pub mod packed_event;
 pub mod pipeline;
 pub mod reconciliation;
 pub mod registry;

@@ -2,22 +2,23 @@
 //! retried. Retries are safe because records keep their ids.
 
 use crate::error::{CliError, Result, is_transient};
+use crate::import::batch_reader::{self, BatchQueue, MAX_INITIAL_REJECTIONS, SourceBatch};
+use crate::import::event_sorter::SortLimits;
+use crate::import::packed_event::PackedEvent;
 use crate::import::report::{ImportReport, SourceSummary};
-use crate::import::sender::BatchSender;
+use crate::import::sender::{BatchSender, ImportTarget, SendAttempt};
 use crate::output::{self, ProgressReporter};
 use docent_api::imports::ImportCounts;
 use docent_ingest::batch::{BatchResult, NumberedRecords, RecordOutcome, SendOutcome};
-use docent_ingest::row::{ImportRecord, ImportSource, SourceRow};
+use docent_ingest::row::{ImportRecord, ImportSource};
+use docent_proto::v1;
 use docent_types::limits::MAX_BATCH_SIZE;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::HashSet;
-use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// If this many lines are rejected before any is accepted, the format is probably wrong and the import stops.
-const MAX_INITIAL_REJECTIONS: u64 = 1_000;
 /// The bounds of the exponential backoff between attempts, which applies unless the cluster specifies a delay.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -40,32 +41,16 @@ pub struct PipelineOptions {
 
 impl Default for PipelineOptions {
     fn default() -> Self {
-        PipelineOptions { batch_size: 5_000, max_concurrent_batches: 4, retry_timeout: Duration::from_secs(120) }
-    }
-}
-
-/// Consecutive rows of a source, on their way from the reader to the report.
-struct SourceBatch<T> {
-    /// The records that have not been sent yet, numbered by their lines.
-    records: NumberedRecords<T>,
-    /// The outcomes of all other rows. Before sending, these are the lines that the reader rejected.
-    outcome: SendOutcome,
-    /// How far the source had been read at the end of this batch, for the progress bar.
-    position: u64,
-    /// Hashes of the records' ordering keys.
-    ordering_keys: HashSet<u64>,
-}
-
-impl<T> Default for SourceBatch<T> {
-    fn default() -> Self {
-        SourceBatch {
-            records: NumberedRecords::default(),
-            outcome: SendOutcome::default(),
-            position: 0,
-            ordering_keys: HashSet::new(),
+        PipelineOptions {
+            batch_size: MAX_BATCH_SIZE,
+            max_concurrent_batches: 4,
+            retry_timeout: Duration::from_secs(120),
         }
     }
 }
+
+/// Turns a source of `S` into batches of `T`.
+type ReadBatches<S, T> = Box<dyn FnOnce(Box<dyn ImportSource<Record = S>>, BatchQueue<T>) -> Result<()> + Send>;
 
 /// Imports a whole source and adds its summary to `report`. `kind` is `events`, `items` or `users`.
 ///
@@ -79,13 +64,47 @@ pub async fn run<T: ImportRecord>(
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
-    run_boxed(kind, Box::new(source), sender, options, report).await
+    run_boxed(kind, Box::new(source), Box::new(batch_reader::read_in_order), sender, options, report).await
+}
+
+/// Like [`run`] for events, which are sorted by user where that makes storing or deleting them cheaper.
+///
+/// # Errors
+/// The same as [`run`].
+pub async fn run_events(
+    source: impl ImportSource<Record = v1::Event> + 'static,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
+    // An export is grouped by user already. A poll compares and marks whole events, and usually sends few of them.
+    if target.is_dry_run || target.is_export || target.changes.is_some() || target.lines.is_some() {
+        return run("events", source, target, options, report).await;
+    }
+    run_sorted(source, SortLimits::default(), target, options, report).await
+}
+
+/// Like [`run`], but sends each user's events together.
+///
+/// # Errors
+/// The same as [`run`].
+pub async fn run_sorted(
+    source: impl ImportSource<Record = v1::Event> + 'static,
+    limits: SortLimits,
+    sender: &impl BatchSender<PackedEvent>,
+    options: PipelineOptions,
+    report: &mut ImportReport,
+) -> Result<()> {
+    let read_batches: ReadBatches<v1::Event, PackedEvent> =
+        Box::new(move |source, queue| batch_reader::read_sorted(source, queue, limits));
+    run_boxed("events", Box::new(source), read_batches, sender, options, report).await
 }
 
 /// The source is boxed, so that the pipeline is compiled for each kind of record and not for each kind of file.
-async fn run_boxed<T: ImportRecord>(
+async fn run_boxed<S: ImportRecord, T: ImportRecord>(
     kind: &'static str,
-    source: Box<dyn ImportSource<Record = T>>,
+    source: Box<dyn ImportSource<Record = S>>,
+    read_batches: ReadBatches<S, T>,
     sender: &impl BatchSender<T>,
     options: PipelineOptions,
     report: &mut ImportReport,
@@ -96,12 +115,13 @@ async fn run_boxed<T: ImportRecord>(
     report.add_plan_notes(source.plan_notes());
     let mut progress = ProgressReporter::new(&report.next_step_label(kind), source.total_size());
     let mut position = 0;
+    let mut sorted_count = 0;
 
     // Reading blocks on files, so it has its own thread, which stops when the channel closes.
     let max_in_flight = options.max_concurrent_batches.max(1);
     let batch_size = options.batch_size.clamp(1, MAX_BATCH_SIZE);
     let (batch_tx, mut batch_rx) = mpsc::channel(max_in_flight);
-    let reader = tokio::task::spawn_blocking(move || read_batches(source, batch_size, &batch_tx));
+    let reader = tokio::task::spawn_blocking(move || read_batches(source, BatchQueue::new(batch_size, batch_tx)));
 
     let mut counts = ImportCounts::default();
     let mut in_flight = FuturesUnordered::new();
@@ -112,8 +132,10 @@ async fn run_boxed<T: ImportRecord>(
     let mut waiting: Option<SourceBatch<T>> = None;
     let mut keys_in_flight = HashSet::new();
     loop {
-        // There is no rate to report until the first batch is complete.
-        if counts.total() > 0 {
+        // There is no rate to report until the cluster has answered a batch.
+        if sorted_count > 0 && counts.total() == counts.rejected {
+            progress.update(position, format!("sorting {} by user", output::format_count(sorted_count)));
+        } else if counts.total() > 0 {
             progress.update(position, format_rate(&counts, started.elapsed()));
         }
         if let Some(batch) = waiting.take_if(|batch| batch.ordering_keys.is_disjoint(&keys_in_flight)) {
@@ -138,7 +160,11 @@ async fn run_boxed<T: ImportRecord>(
                 counts.add(completed.outcome.counts);
                 warnings.record_all(completed.outcome.warnings);
                 position = position.max(completed.position);
-                check_not_all_rejected(&name, &counts)?;
+                sorted_count = sorted_count.max(completed.sorted_count);
+                // Once events are sorted, the lines with an outcome are no longer the first ones.
+                if sorted_count == 0 {
+                    check_not_all_rejected(&name, &counts)?;
+                }
             }
             () = tokio::time::sleep(PROGRESS_INTERVAL), if !is_source_exhausted || !in_flight.is_empty() => {}
             else => break,
@@ -146,6 +172,7 @@ async fn run_boxed<T: ImportRecord>(
     }
     let read_result = reader.await.map_err(|error| CliError::failed(format!("reading {name} failed: {error}")))?;
     read_result?;
+    check_not_all_rejected(&name, &counts)?;
     progress.clear();
     report.add_source(SourceSummary { name, kind, counts, warnings: warnings.counts(), elapsed: started.elapsed() });
     Ok(())
@@ -171,35 +198,6 @@ fn format_rate(counts: &ImportCounts, elapsed: Duration) -> String {
     format!("{} at {}/s", output::format_count(counts.total()), output::format_count(per_second))
 }
 
-/// Reads the source in batches until it ends or the receiver is dropped.
-fn read_batches<S: ImportSource>(
-    mut source: S,
-    batch_size: usize,
-    sender: &mpsc::Sender<SourceBatch<S::Record>>,
-) -> Result<()> {
-    let mut batch = SourceBatch::default();
-    let hasher = RandomState::new();
-    while let Some(SourceRow { line, record }) = source.next_row()? {
-        match record {
-            Ok(record) => {
-                batch.ordering_keys.extend(record.ordering_key().map(|key| hasher.hash_one(key)));
-                batch.records.push(line, record);
-            }
-            Err(reason) => batch.outcome.reject(line, reason),
-        }
-        if batch.records.is_full(batch_size) || batch.outcome.counts.rejected >= MAX_INITIAL_REJECTIONS {
-            batch.position = source.position();
-            if sender.blocking_send(std::mem::take(&mut batch)).is_err() {
-                return Ok(());
-            }
-        }
-    }
-    batch.position = source.position();
-    // The receiver is gone only if the import has already failed with an error of its own.
-    let _ = sender.blocking_send(batch);
-    Ok(())
-}
-
 /// Sends a batch's records, and returns the batch with their outcomes.
 async fn complete_batch<T, D: BatchSender<T>>(
     sender: &D,
@@ -208,7 +206,8 @@ async fn complete_batch<T, D: BatchSender<T>>(
     retry_timeout: Duration,
 ) -> Result<SourceBatch<T>> {
     let records = std::mem::take(&mut batch.records);
-    let sent = send_with_retries(sender, node, records, retry_timeout).await.map_err(with_resume_hint)?;
+    let mut sent = send_with_retries(sender, node, records, retry_timeout).await.map_err(with_resume_hint)?;
+    sent.rejected.sort_by_key(|(line, _)| *line);
     batch.outcome.add(sent);
     Ok(batch)
 }
@@ -220,7 +219,7 @@ async fn complete_batch<T, D: BatchSender<T>>(
 /// The cluster refuses the request as a whole, or `retry_timeout` passes without progress.
 pub async fn send_with_retries<T, D: BatchSender<T>>(
     sender: &D,
-    mut node: usize,
+    node: usize,
     records: NumberedRecords<T>,
     retry_timeout: Duration,
 ) -> Result<SendOutcome> {
@@ -232,23 +231,29 @@ pub async fn send_with_retries<T, D: BatchSender<T>>(
 
     let mut last_progress = Instant::now();
     let mut backoff = MIN_RETRY_DELAY;
-    // After an attempt with an unknown outcome, a duplicate may be this import's own write, so it counts as accepted.
-    let mut may_be_applied = false;
+    let mut attempt = SendAttempt::first(node);
+    let mut history = AttemptHistory::default();
     let mut max_records = records.len();
     loop {
         let started = Instant::now();
         let sent_count = records.len().min(max_records);
-        let outcomes = match sender.send_batch(node, &records[..sent_count]).await {
-            Ok(BatchResult { outcomes, warnings }) => {
+        history.was_divided |= sent_count < records.len();
+        if history.was_divided {
+            // Two parts may have the same ids, and must not be taken for each other's retries.
+            attempt = SendAttempt::first(attempt.node);
+        }
+        let (outcomes, are_duplicates_own) = match sender.send_batch(attempt, &records[..sent_count]).await {
+            Ok(BatchResult { outcomes, warnings, remembering_shards }) => {
                 completed.warnings.extend(warnings);
-                outcomes
+                history.record_response(remembering_shards);
+                (outcomes, history.may_cause_duplicates())
             }
             Err(error) if is_transient(&error) && last_progress.elapsed() < retry_timeout => {
-                may_be_applied |= !error.kind.is_retryable();
+                history.may_be_applied |= !error.kind.is_retryable();
                 max_records = limit_after_failure(max_records, started.elapsed());
                 let requested_delay = error.retry_after_ms.map(|ms| Duration::from_millis(u64::from(ms)));
                 tokio::time::sleep(requested_delay.unwrap_or(backoff).min(MAX_RETRY_DELAY)).await;
-                node += 1;
+                attempt.node += 1;
                 backoff = (backoff * 2).min(MAX_RETRY_DELAY);
                 continue;
             }
@@ -266,7 +271,7 @@ pub async fn send_with_retries<T, D: BatchSender<T>>(
                     }
                     unresolved.push((line, record));
                 }
-                RecordOutcome::Duplicate if may_be_applied => completed.count(line, RecordOutcome::Accepted),
+                RecordOutcome::Duplicate if are_duplicates_own => completed.count(line, RecordOutcome::Accepted),
                 outcome => completed.count(line, outcome),
             }
         }
@@ -279,7 +284,7 @@ pub async fn send_with_retries<T, D: BatchSender<T>>(
             }
             continue;
         };
-        may_be_applied = true;
+        history.may_be_applied = true;
         max_records = limit_after_failure(max_records, started.elapsed());
         if last_progress.elapsed() >= retry_timeout {
             return Err(CliError::unreachable(reason));
@@ -288,6 +293,32 @@ pub async fn send_with_retries<T, D: BatchSender<T>>(
         unresolved.extend(lines.into_iter().zip(records));
         (lines, records) = unresolved.into_iter().unzip();
         backoff = (backoff * 2).min(MAX_RETRY_DELAY);
+    }
+}
+
+/// What is known about the attempts to send one batch.
+///
+/// A shard answers a retry with the outcomes of the attempt that it applied, if the retry brings it the same events
+/// under the same batch key. Otherwise a duplicate may be the import's own write, and counts as accepted.
+#[derive(Default)]
+struct AttemptHistory {
+    /// Whether an attempt had an unknown outcome.
+    may_be_applied: bool,
+    /// Whether the batch has been sent in smaller parts.
+    was_divided: bool,
+    /// Whether a response has shown that outcomes are not remembered, or that a shard was split between attempts.
+    has_forgotten_outcomes: bool,
+    remembering_shards: Option<u32>,
+}
+
+impl AttemptHistory {
+    fn record_response(&mut self, remembering_shards: u32) {
+        let earlier = *self.remembering_shards.get_or_insert(remembering_shards);
+        self.has_forgotten_outcomes |= remembering_shards == 0 || remembering_shards != earlier;
+    }
+
+    fn may_cause_duplicates(&self) -> bool {
+        self.may_be_applied && (self.was_divided || self.has_forgotten_outcomes)
     }
 }
 

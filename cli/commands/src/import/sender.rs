@@ -1,24 +1,42 @@
 //! Sends one batch to the cluster over gRPC.
 
 use crate::import::change_filter::ChangeFilter;
+use crate::import::packed_event::PackedEvent;
 use crate::import::reconciliation::LineTracker;
 use crate::import::registry::ActiveImport;
 use docent_client::{ClusterClient, GrpcClient};
-use docent_ingest::batch::{BatchResult, RecordOutcome, parse_record_path};
+use docent_ingest::batch::{BatchResult, RecordOutcome, group_by_user, parse_record_path};
 use docent_ingest::row::{EntityUpdate, RejectReason, list_store_items};
 use docent_ingest::type_mapping::TypeRule;
+use docent_proto::event_columns::{EventColumnsWriter, OUTCOME_NAMES};
 use docent_proto::v1;
 use docent_types::{Error, ErrorKind};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
+
+/// One attempt to send a batch.
+#[derive(Clone, Copy, Debug)]
+pub struct SendAttempt {
+    /// The index of the node that is tried first.
+    pub node: usize,
+    /// The number by which shards recognize the retries of a batch of events. It is never 0.
+    pub batch_key: u64,
+}
+
+impl SendAttempt {
+    /// Starts a new batch, with a random key.
+    pub fn first(node: usize) -> SendAttempt {
+        SendAttempt { node, batch_key: RandomState::new().hash_one(node).max(1) }
+    }
+}
 
 /// Sends batches of one kind of record.
 pub trait BatchSender<T>: Send + Sync {
-    /// Sends `batch`, starting at the node with index `node`, and returns an outcome for each record. An error applies
-    /// to the whole batch.
-    fn send_batch<'a>(&'a self, node: usize, batch: &'a [T]) -> BoxFuture<'a, Result<BatchResult, Error>>;
+    /// Sends `batch`, and returns an outcome for each record. An error applies to the whole batch.
+    fn send_batch<'a>(&'a self, attempt: SendAttempt, batch: &'a [T]) -> BoxFuture<'a, Result<BatchResult, Error>>;
 }
 
 /// The destination cluster and the delivery options.
@@ -89,6 +107,26 @@ impl<'a> ImportTarget<'a> {
         }
     }
 
+    async fn store_events(&self, attempt: SendAttempt, columns: EventColumnsWriter<'_>) -> Result<BatchResult, Error> {
+        let request = v1::IngestEventColumnsRequest {
+            import: self.import_number().await,
+            is_export: self.is_export,
+            batch_key: attempt.batch_key,
+            ..columns.finish()
+        };
+        let event_count = request.presence.len();
+        match self.cluster.call_idempotent_at(attempt.node, GrpcClient::ingest_event_columns, request).await {
+            Ok(response) => to_event_batch_result(response, event_count),
+            // A node gives no message for a method that it does not know.
+            Err(error) if error.kind == ErrorKind::Unsupported && error.message.is_empty() => {
+                let message = "a node is older than this program and cannot take its events; upgrade all nodes first, \
+                               or use the program of their release";
+                Err(Error::new(ErrorKind::Unsupported, message))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Deletes the events of a batch. The cluster returns only the number deleted for each user, so the first that many
     /// of the user's records are marked as accepted.
     async fn delete_events(&self, node: usize, batch: &[v1::Event]) -> Result<BatchResult, Error> {
@@ -138,48 +176,105 @@ impl<'a> ImportTarget<'a> {
 }
 
 impl BatchSender<v1::Event> for ImportTarget<'_> {
-    fn send_batch<'a>(&'a self, node: usize, batch: &'a [v1::Event]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+    fn send_batch<'a>(
+        &'a self,
+        attempt: SendAttempt,
+        batch: &'a [v1::Event],
+    ) -> BoxFuture<'a, Result<BatchResult, Error>> {
         async move {
             if let Some(lines) = self.lines {
                 let marked: Vec<v1::Event> = batch.iter().map(|event| lines.mark(event.clone())).collect();
                 let target = ImportTarget { lines: None, ..*self };
-                return target.send_batch(node, marked.as_slice()).await;
+                return target.send_batch(attempt, marked.as_slice()).await;
             }
             if let Some(changes) = self.changes {
                 let unfiltered = ImportTarget { changes: None, ..*self };
-                return changes.send_changes::<v1::Event>(&unfiltered, node, batch).await;
+                return changes.send_changes::<v1::Event>(&unfiltered, attempt, batch).await;
             }
             if self.is_dry_run {
                 return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
             }
             if self.is_undo {
-                return self.delete_events(node, batch).await;
+                return self.delete_events(attempt.node, batch).await;
             }
-            let import = self.import_number().await;
-            let events = batch.iter().map(|event| v1::Event { import, ..event.clone() });
-            let request = v1::IngestEventsRequest { events: events.collect(), replace: true, ..Default::default() };
-            let method = if self.is_export { GrpcClient::import_events } else { GrpcClient::ingest_events };
-            let response = self.cluster.call_idempotent_at(node, method, request).await?;
-            to_event_batch_result(response, batch.len())
+            let mut rows: Vec<(usize, &v1::Event)> = batch.iter().enumerate().collect();
+            if !self.is_export {
+                group_by_user(&mut rows, |(_, event)| Some(*event));
+            }
+            let mut columns = EventColumnsWriter::default();
+            for (_, event) in &rows {
+                columns.push_event(event);
+            }
+            let result = self.store_events(attempt, columns).await?;
+            let mut outcomes = vec![RecordOutcome::Accepted; batch.len()];
+            for ((index, _), outcome) in rows.into_iter().zip(result.outcomes) {
+                outcomes[index] = outcome;
+            }
+            Ok(BatchResult { outcomes, ..result })
         }
         .boxed()
     }
 }
 
-fn to_event_batch_result(response: v1::IngestEventsResponse, event_count: usize) -> Result<BatchResult, Error> {
-    if response.results.len() != event_count {
-        let message = format!("the cluster returned {} results for {event_count} events", response.results.len());
-        return Err(Error::new(ErrorKind::Internal, message));
+/// Stores or deletes sorted events. Dry runs and polls do not sort theirs.
+impl BatchSender<PackedEvent> for ImportTarget<'_> {
+    fn send_batch<'a>(
+        &'a self,
+        attempt: SendAttempt,
+        batch: &'a [PackedEvent],
+    ) -> BoxFuture<'a, Result<BatchResult, Error>> {
+        async move {
+            if self.is_undo {
+                let events = batch.iter().map(to_event_ids).collect::<Result<Vec<_>, Error>>()?;
+                return self.delete_events(attempt.node, &events).await;
+            }
+            let mut columns = EventColumnsWriter::default();
+            for event in batch {
+                let fields = event.unpack(|key, value| columns.push_context(key, value)).ok_or_else(damaged_event)?;
+                columns.push_fields(fields);
+            }
+            self.store_events(attempt, columns).await
+        }
+        .boxed()
     }
-    let outcomes = response.results.into_iter().map(to_record_outcome).collect();
-    Ok(BatchResult {
-        outcomes,
-        warnings: response.warnings.into_iter().map(|warning| (warning.message, warning.events)).collect(),
+}
+
+/// Returns an event with only the ids by which it is deleted.
+fn to_event_ids(event: &PackedEvent) -> Result<v1::Event, Error> {
+    let fields = event.unpack(|_, _| {}).ok_or_else(damaged_event)?;
+    Ok(v1::Event {
+        user_id: String::from_utf8_lossy(fields.user_id).into_owned(),
+        event_id: String::from_utf8_lossy(fields.event_id).into_owned(),
+        item_id: String::from_utf8_lossy(fields.item_id).into_owned(),
+        ..v1::Event::default()
     })
 }
 
-pub fn to_record_outcome(result: v1::EventResult) -> RecordOutcome {
-    RecordOutcome::for_event(&result.outcome, result.error.map(Error::from))
+fn damaged_event() -> Error {
+    Error::new(ErrorKind::Corrupt, "an event was damaged in a temporary file")
+}
+
+/// Derives outcomes from the response to a batch of events.
+pub fn to_event_batch_result(
+    response: v1::IngestEventColumnsResponse,
+    event_count: usize,
+) -> Result<BatchResult, Error> {
+    if response.outcomes.len() != event_count {
+        let message = format!("the cluster returned {} results for {event_count} events", response.outcomes.len());
+        return Err(Error::new(ErrorKind::Internal, message));
+    }
+    let mut errors = response.errors.into_iter().peekable();
+    let mut outcomes = Vec::with_capacity(event_count);
+    for (index, code) in response.outcomes.iter().enumerate() {
+        let name = OUTCOME_NAMES.get(usize::from(*code)).copied().unwrap_or("unknown");
+        let error = errors.next_if(|error| error.index as usize == index).and_then(|error| error.error);
+        outcomes.push(RecordOutcome::for_event(name, error.map(Error::from)));
+    }
+    Ok(BatchResult {
+        outcomes,
+        warnings: response.warnings.into_iter().map(|warning| (warning.message, warning.events)).collect(),
+        remembering_shards: response.remembering_shards,
+    })
 }
 
 /// Derives outcomes from the response to a batch of items or users, which lists only the ids that were skipped.
@@ -215,14 +310,18 @@ fn reject_invalid_record(error: Error, list_field: &str, record_count: usize) ->
 }
 
 impl BatchSender<v1::Item> for ImportTarget<'_> {
-    fn send_batch<'a>(&'a self, node: usize, batch: &'a [v1::Item]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+    fn send_batch<'a>(
+        &'a self,
+        attempt: SendAttempt,
+        batch: &'a [v1::Item],
+    ) -> BoxFuture<'a, Result<BatchResult, Error>> {
         async move {
             if self.is_dry_run {
                 return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
             }
             let restore_deleted = self.restore_deleted;
             let request = v1::ImportItemsRequest { items: batch.to_vec(), restore_deleted, deleted_items: Vec::new() };
-            let response = self.cluster.call_idempotent_at(node, GrpcClient::import_items, request).await;
+            let response = self.cluster.call_idempotent_at(attempt.node, GrpcClient::import_items, request).await;
             let ids: Vec<&String> = batch.iter().map(|item| &item.item_id).collect();
             to_entity_batch_result(response.map(|response| response.left_out), "items", &ids)
         }
@@ -231,14 +330,18 @@ impl BatchSender<v1::Item> for ImportTarget<'_> {
 }
 
 impl BatchSender<v1::User> for ImportTarget<'_> {
-    fn send_batch<'a>(&'a self, node: usize, batch: &'a [v1::User]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+    fn send_batch<'a>(
+        &'a self,
+        attempt: SendAttempt,
+        batch: &'a [v1::User],
+    ) -> BoxFuture<'a, Result<BatchResult, Error>> {
         async move {
             if self.is_dry_run {
                 return Ok(vec![RecordOutcome::Accepted; batch.len()].into());
             }
             let restore_deleted = self.restore_deleted;
             let request = v1::ImportUsersRequest { users: batch.to_vec(), restore_deleted };
-            let response = self.cluster.call_idempotent_at(node, GrpcClient::import_users, request).await;
+            let response = self.cluster.call_idempotent_at(attempt.node, GrpcClient::import_users, request).await;
             let ids: Vec<&String> = batch.iter().map(|user| &user.user_id).collect();
             to_entity_batch_result(response.map(|response| response.left_out), "users", &ids)
         }
@@ -249,27 +352,28 @@ impl BatchSender<v1::User> for ImportTarget<'_> {
 impl BatchSender<EntityUpdate<v1::Item>> for ImportTarget<'_> {
     fn send_batch<'a>(
         &'a self,
-        node: usize,
+        attempt: SendAttempt,
         batch: &'a [EntityUpdate<v1::Item>],
     ) -> BoxFuture<'a, Result<BatchResult, Error>> {
         async move {
             if let Some(changes) = self.changes {
                 let unfiltered = ImportTarget { changes: None, ..*self };
-                return changes.send_changes::<EntityUpdate<v1::Item>>(&unfiltered, node, batch).await;
+                return changes.send_changes::<EntityUpdate<v1::Item>>(&unfiltered, attempt, batch).await;
             }
             if self.is_dry_run || self.is_export {
-                return self.send_batch(node, &complete_records(batch)).await;
+                return self.send_batch(attempt, &complete_records(batch)).await;
             }
             let listed = if self.lists_store_items { list_store_items(batch.iter()) } else { Vec::new() };
             if !listed.is_empty() {
                 let target = ImportTarget { replace: false, ..*self };
-                target.send_batch(node, listed.as_slice()).await?;
+                target.send_batch(attempt, listed.as_slice()).await?;
             }
             let updates = batch.iter().cloned().map(v1::ItemUpdate::from);
             let import = self.import_number().await;
             let ImportTarget { replace, restore_deleted, .. } = *self;
             let request = v1::ImportItemUpdatesRequest { updates: updates.collect(), replace, restore_deleted, import };
-            let response = self.cluster.call_idempotent_at(node, GrpcClient::import_item_updates, request).await;
+            let response =
+                self.cluster.call_idempotent_at(attempt.node, GrpcClient::import_item_updates, request).await;
             self.to_update_result(response, batch.len())
         }
         .boxed()
@@ -279,21 +383,22 @@ impl BatchSender<EntityUpdate<v1::Item>> for ImportTarget<'_> {
 impl BatchSender<EntityUpdate<v1::User>> for ImportTarget<'_> {
     fn send_batch<'a>(
         &'a self,
-        node: usize,
+        attempt: SendAttempt,
         batch: &'a [EntityUpdate<v1::User>],
     ) -> BoxFuture<'a, Result<BatchResult, Error>> {
         async move {
             if let Some(changes) = self.changes {
                 let unfiltered = ImportTarget { changes: None, ..*self };
-                return changes.send_changes::<EntityUpdate<v1::User>>(&unfiltered, node, batch).await;
+                return changes.send_changes::<EntityUpdate<v1::User>>(&unfiltered, attempt, batch).await;
             }
             if self.is_dry_run || self.is_export {
-                return self.send_batch(node, &complete_records(batch)).await;
+                return self.send_batch(attempt, &complete_records(batch)).await;
             }
             let updates = batch.iter().cloned().map(v1::UserUpdate::from);
             let ImportTarget { replace, restore_deleted, .. } = *self;
             let request = v1::ImportUserUpdatesRequest { updates: updates.collect(), replace, restore_deleted };
-            let response = self.cluster.call_idempotent_at(node, GrpcClient::import_user_updates, request).await;
+            let response =
+                self.cluster.call_idempotent_at(attempt.node, GrpcClient::import_user_updates, request).await;
             self.to_update_result(response, batch.len())
         }
         .boxed()

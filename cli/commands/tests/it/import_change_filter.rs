@@ -1,18 +1,18 @@
 //! The unit tests of `src/import/change_filter.rs`.
 
 use docent_commands::import::change_filter::ChangeFilter;
-use docent_commands::import::sender::BatchSender;
+use docent_commands::import::sender::{BatchSender, SendAttempt};
 use docent_ingest::batch::{BatchResult, RecordOutcome};
 use docent_ingest::row::EntityUpdate;
 use docent_proto::v1::{Event, Item};
 use docent_types::Error;
-use docent_types::context::UNDATED_KEY;
+use docent_types::legacy::reserved_keys::UNDATED_KEY;
 use futures::future::BoxFuture;
 
 struct AcceptingCluster;
 
 impl<T> BatchSender<T> for AcceptingCluster {
-    fn send_batch<'a>(&'a self, _: usize, batch: &'a [T]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+    fn send_batch<'a>(&'a self, _: SendAttempt, batch: &'a [T]) -> BoxFuture<'a, Result<BatchResult, Error>> {
         Box::pin(std::future::ready(Ok(BatchResult::from(vec![RecordOutcome::Accepted; batch.len()]))))
     }
 }
@@ -27,7 +27,10 @@ async fn run_round(filter: &mut ChangeFilter, stored: Option<Item>, titles: &[&s
         filter.add_stored_item(&stored);
     }
     let batch: Vec<_> = titles.iter().map(|title| EntityUpdate::new(item(title))).collect();
-    filter.send_changes::<EntityUpdate<Item>>(&AcceptingCluster, 0, &batch).await.expect("the cluster accepts all");
+    filter
+        .send_changes::<EntityUpdate<Item>>(&AcceptingCluster, SendAttempt::first(0), &batch)
+        .await
+        .expect("the cluster accepts all");
     let sent_count = filter.sent_count();
     *filter = std::mem::take(filter).into_next_round();
     sent_count
@@ -65,7 +68,10 @@ async fn a_row_without_a_time_is_not_sent_by_every_poll() {
     for (polled_ms, expected) in [(1_000, 1), (2_000, 0)] {
         let context = [(UNDATED_KEY.to_owned(), "1".to_owned())].into();
         let batch = [Event { timestamp_ms: Some(polled_ms), context, ..Event::default() }];
-        filter.send_changes::<Event>(&AcceptingCluster, 0, &batch).await.expect("the cluster accepts all");
+        filter
+            .send_changes::<Event>(&AcceptingCluster, SendAttempt::first(0), &batch)
+            .await
+            .expect("the cluster accepts all");
         assert_eq!(filter.sent_count(), expected);
         filter = filter.into_next_round();
     }

@@ -4,7 +4,7 @@ use docent_commands::import::reconciliation::LineTracker;
 use docent_proto::v1::{ConnectorLine, Event};
 use docent_types::DAY_MS;
 use docent_types::connector_mark::ConnectorMark;
-use docent_types::order_line::REVISION_KEY;
+use docent_types::legacy::reserved_keys::REVISION_KEY;
 
 fn track(tracker: &LineTracker, day: i64) -> ConnectorLine {
     let time_ms = day * DAY_MS;

@@ -1,7 +1,8 @@
 //! The unit tests of `src/import/sender.rs`.
 
-use docent_commands::import::sender::{to_entity_batch_result, to_record_outcome};
+use docent_commands::import::sender::{to_entity_batch_result, to_event_batch_result};
 use docent_ingest::batch::RecordOutcome;
+use docent_proto::event_columns::OUTCOME_NAMES;
 use docent_proto::v1;
 use docent_types::Error;
 use std::time::Duration;
@@ -32,18 +33,25 @@ fn a_record_that_the_cluster_left_out_counts_as_deleted() {
     assert_eq!(outcomes, [RecordOutcome::Accepted, RecordOutcome::Deleted, RecordOutcome::Accepted]);
 }
 
-fn event_result(outcome: &str, error_kind: &str) -> v1::EventResult {
+/// Returns the outcome of an event with an error, which follows an accepted one.
+fn event_outcome(outcome: &str, error_kind: &str) -> RecordOutcome {
     let error = v1::ErrorDetail { kind: error_kind.to_owned(), retry_after_ms: Some(5), ..v1::ErrorDetail::default() };
-    v1::EventResult { outcome: outcome.to_owned(), log_position: String::new(), error: Some(error) }
+    let code = OUTCOME_NAMES.iter().position(|name| *name == outcome).unwrap_or(OUTCOME_NAMES.len());
+    let errors = vec![v1::EventError { index: 1, error: Some(error) }];
+    let response =
+        v1::IngestEventColumnsResponse { outcomes: vec![0, code as u8].into(), errors, ..Default::default() };
+    let mut outcomes = to_event_batch_result(response, 2).expect("both events have an outcome").outcomes;
+    assert_eq!(outcomes[0], RecordOutcome::Accepted);
+    outcomes.remove(1)
 }
 
 #[test]
 fn only_permanent_errors_reject_a_record() {
-    assert!(matches!(to_record_outcome(event_result("rejected", "invalid")), RecordOutcome::Rejected(_)));
+    assert!(matches!(event_outcome("rejected", "invalid"), RecordOutcome::Rejected(_)));
     let retry = RecordOutcome::Retry { after: Some(Duration::from_millis(5)), reason: String::new() };
     let cases = [("unknown", "unknown"), ("rejected", "overloaded"), ("rejected", "unavailable"), ("new", "")];
     let failing_shards = [("rejected", "internal"), ("rejected", "corrupt")];
     for (outcome, error_kind) in cases.into_iter().chain(failing_shards) {
-        assert_eq!(to_record_outcome(event_result(outcome, error_kind)), retry, "{outcome} {error_kind}");
+        assert_eq!(event_outcome(outcome, error_kind), retry, "{outcome} {error_kind}");
     }
 }

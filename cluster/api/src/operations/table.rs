@@ -1279,6 +1279,8 @@ operations! {
             permission: stream(&[Ingest]),
             rpcs: ["ScanConnectorLines"],
         }
+        /// Stores a batch of events that is given as columns. With `is_export`, it also needs `override_consent`.
+        IngestEventColumns { name: "ingest_event_columns", permission: write(&[Ingest]), rpcs: ["IngestEventColumns"], }
         /// Stores exported events, even of users who have since opted out. It also needs `override_consent`.
         ImportEvents { name: "import_events", permission: write(&[Ingest]), rpcs: ["ImportEvents"], }
         /// Stores exported users with their consent, blocks and aliases. An opt-out also needs `set_consent`.

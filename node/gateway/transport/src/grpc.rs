@@ -5,6 +5,7 @@ mod backup;
 mod collections;
 mod convert;
 pub(crate) mod error_kind_header;
+mod event_columns;
 mod examples;
 mod experiments;
 mod keys;
@@ -99,6 +100,13 @@ impl Docent for GrpcService {
         let events = request.events.into_iter().map(Into::into).collect();
         let result = self.gateway.events().import_events(events).await;
         to_grpc_response(result, convert::encode_ingest_response)
+    }
+
+    async fn ingest_event_columns(
+        &self,
+        request: v1::IngestEventColumnsRequest,
+    ) -> GrpcResult<v1::IngestEventColumnsResponse> {
+        event_columns::ingest(&self.gateway, request).await.map_err(to_status)
     }
 
     async fn import_users(&self, request: v1::ImportUsersRequest) -> GrpcResult<v1::ImportUsersResponse> {
@@ -649,7 +657,7 @@ impl Docent for GrpcService {
         let import = (request.import != 0).then_some(request.import);
         let result =
             self.gateway.with_pseudonyms(request.pseudonymous).exports().export_events(import, read_point).await;
-        to_grpc_stream(result, |events| v1::EventPage { events: encode_list(events) })
+        to_grpc_stream(result, |events| v1::EventPage { events })
     }
 
     async fn export_users(&self, request: v1::ExportRequest) -> GrpcResult<GrpcStream<v1::UserPage>> {

@@ -3,7 +3,8 @@
 use docent_proto::codec::BytesCodec;
 use docent_proto::convert::error::from_status;
 use docent_types::collection::COLLECTION_HEADER;
-use prost::encoding::{bytes, double, uint64};
+use prost::encoding::{bytes, double, fixed32, fixed64, uint64};
+use prost_types::field_descriptor_proto::Type;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -137,6 +138,12 @@ impl RawClient {
                     Value::Bool(flag) => uint64::encode(tag, &flag.into(), &mut encoded),
                     Value::Number(number) if number.is_f64() => {
                         double::encode(tag, &number.as_f64().unwrap(), &mut encoded)
+                    }
+                    Value::Number(number) if field.r#type() == Type::Fixed32 => {
+                        fixed32::encode(tag, &(number.as_u64().unwrap() as u32), &mut encoded)
+                    }
+                    Value::Number(number) if field.r#type() == Type::Fixed64 => {
+                        fixed64::encode(tag, &number.as_u64().unwrap(), &mut encoded)
                     }
                     Value::Number(number) => uint64::encode(tag, &number.as_u64().unwrap(), &mut encoded),
                     Value::String(text) => bytes::encode(tag, &text.into_bytes(), &mut encoded),

@@ -16,7 +16,7 @@ use docent_api::uploads::{
 };
 use docent_gateway::data::events::{EventIngester, EventInput};
 use docent_gateway::data::list_cursor::ListCursorCodec;
-use docent_ingest::batch::{BatchResult, NumberedRecords, RecordOutcome, SendOutcome};
+use docent_ingest::batch::{BatchResult, NumberedRecords, RecordOutcome, SendOutcome, group_by_user};
 use docent_ingest::orders::{CATALOG_NOT_READ, OrderRow, TITLES_NOT_STORED};
 use docent_ingest::rating_scale::ScaleDeclaration;
 use docent_ingest::row::{EntityUpdate, ImportRecord, STOCK_WITHOUT_CATALOG, SourceRow, list_store_items};
@@ -122,6 +122,7 @@ impl<'a> ImportHandlers<'a> {
     pub fn upload_chunk(self, request: UploadChunkRequest) -> BoxFuture<'a, Result<UploadProgress>> {
         Box::pin(async move {
             let warnings = ImportWarnings::default();
+            let chunk_key = chunk_key(&request);
             // Storing is admitted by itself, so that a request never holds two permits.
             let (mut cursor, rows) =
                 self.gateway.admit(Operation::UploadChunk, self.read_chunk(request, &warnings)).await?;
@@ -135,8 +136,8 @@ impl<'a> ImportHandlers<'a> {
                 }
             }
             let mut outcome = match rows {
-                UploadRows::Events(rows) => self.store_events(rows, import_number).await?,
-                UploadRows::Orders(rows) => self.store_orders(rows, import_number, &warnings).await?,
+                UploadRows::Events(rows) => self.store_events(rows, import_number, chunk_key).await?,
+                UploadRows::Orders(rows) => self.store_orders(rows, import_number, chunk_key, &warnings).await?,
                 UploadRows::Items(rows) => self.store_items(rows, import_number).await?,
                 UploadRows::Users(rows) => self.store_users(rows).await?,
             };
@@ -236,19 +237,35 @@ impl<'a> ImportHandlers<'a> {
         Ok(self.gateway.admit(Operation::ApplySchema, work).await?.revision)
     }
 
-    async fn store_events(self, rows: Vec<SourceRow<v1::Event>>, import: Option<u32>) -> Result<SendOutcome> {
-        store_rows(rows, |_| Ok(()), |events| self.write_events(events, import)).await
+    async fn store_events(
+        self,
+        mut rows: Vec<SourceRow<v1::Event>>,
+        import: Option<u32>,
+        chunk_key: u64,
+    ) -> Result<SendOutcome> {
+        group_by_user(&mut rows, |row| row.record.as_ref().ok());
+        let mut batch_key = chunk_key;
+        let write = |events| {
+            batch_key = batch_key.checked_add(1).unwrap_or(1);
+            self.write_events(events, import, batch_key)
+        };
+        store_rows(rows, |_| Ok(()), write).await
     }
 
-    async fn write_events(self, events: Vec<v1::Event>, import: Option<u32>) -> Result<BatchResult> {
+    async fn write_events(self, events: Vec<v1::Event>, import: Option<u32>, batch_key: u64) -> Result<BatchResult> {
         let events = events.into_iter().map(|event| EventInput { import, ..event.into() }).collect();
-        let response = EventIngester::new(self.gateway).ingest_events(events, true).await?;
+        let mut ingester = EventIngester::new(self.gateway);
+        // Without a number, a second upload of a file has the cursors of the first, and would be taken for its retry.
+        if import.is_some() {
+            ingester = ingester.with_batch_key(batch_key);
+        }
+        let response = ingester.ingest_events(events, true).await?;
         let mut outcomes = Vec::new();
         for result in response.results {
             outcomes.push(RecordOutcome::for_event(result.outcome.name(), result.outcome.error().cloned()));
         }
         let warnings = response.warnings.into_iter().map(|warning| (warning.message, warning.event_count)).collect();
-        Ok(BatchResult { outcomes, warnings })
+        Ok(BatchResult { outcomes, warnings, ..BatchResult::default() })
     }
 
     /// Stores the titles that order lines give to items without one, and then the lines' events.
@@ -256,6 +273,7 @@ impl<'a> ImportHandlers<'a> {
         self,
         rows: Vec<OrderRow>,
         import: Option<u32>,
+        chunk_key: u64,
         warnings: &ImportWarnings,
     ) -> Result<SendOutcome> {
         let matcher = self.match_with_catalog(&rows).await?;
@@ -265,7 +283,7 @@ impl<'a> ImportHandlers<'a> {
         }
         let matcher = matcher.unwrap_or_default();
         let events = rows.into_iter().filter_map(|row| matcher.resolve(row, warnings)).collect();
-        self.store_events(events, import).await
+        self.store_events(events, import, chunk_key).await
     }
 
     /// The outcome is reported in the warnings, because the counts are those of the lines' events.
@@ -360,7 +378,7 @@ impl<'a> ImportHandlers<'a> {
 async fn store_rows<T: ImportRecord, F: Future<Output = Result<BatchResult>>>(
     rows: Vec<SourceRow<T>>,
     mut check: impl FnMut(&T) -> Result<()>,
-    write: impl Fn(Vec<T>) -> F,
+    mut write: impl FnMut(Vec<T>) -> F,
 ) -> Result<SendOutcome> {
     let mut total = SendOutcome::default();
     let mut rows = rows.into_iter();
@@ -390,6 +408,14 @@ async fn store_rows<T: ImportRecord, F: Future<Output = Result<BatchResult>>>(
             total.count(line, outcome);
         }
     }
+}
+
+/// Returns a number that only the repetitions of a request share. The cursor names the import and the chunk's offset.
+fn chunk_key(request: &UploadChunkRequest) -> u64 {
+    let mut key = [0; 8];
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(request.cursor.as_bytes()).update(request.data.as_bytes()).finalize_xof().fill(&mut key);
+    u64::from_le_bytes(key)
 }
 
 fn to_item_update(update: EntityUpdate<v1::Item>) -> Result<ItemUpdate> {

@@ -10,6 +10,7 @@ use docent_api::events::ListImpressions;
 use docent_api::imports::{UndoCounts, UndoImportProgress};
 use docent_api::models::ActivateModelResponse;
 use docent_gateway::data::events::{EventResult, IngestResponse};
+use docent_gateway::data::warnings::EventWarning;
 use docent_handlers::cluster::recovery::ReplicaLogStatus;
 use docent_handlers::cluster::{ClusterStatus, ModelListing};
 use docent_handlers::exports::VectorPage;
@@ -75,12 +76,12 @@ pub(super) fn decode_impressions(list: v1::ListImpressions) -> ListImpressions {
     }
 }
 
+pub(super) fn encode_warning(warning: EventWarning) -> v1::EventWarning {
+    v1::EventWarning { r#type: warning.event_type, events: warning.event_count, message: warning.message }
+}
+
 pub(super) fn encode_ingest_response(response: IngestResponse) -> v1::IngestEventsResponse {
-    let warnings = response.warnings.into_iter().map(|warning| v1::EventWarning {
-        r#type: warning.event_type,
-        events: warning.event_count,
-        message: warning.message,
-    });
+    let warnings = response.warnings.into_iter().map(encode_warning);
     v1::IngestEventsResponse { results: encode_event_results(response.results), warnings: warnings.collect() }
 }
 
@@ -124,8 +125,9 @@ pub(super) fn encode_cluster_status(status: &ClusterStatus) -> v1::Cluster {
         node: status.node_id.0,
         is_ready: status.is_ready,
         live_version: status.collection.live.map_or(0, |live| live.version),
-        model_updates: status.model_updates.map(|mode| mode.name().to_owned()).unwrap_or_default(),
+        model_updates: status.model_updates.name().to_owned(),
         model_updates_reason: status.model_updates_reason.clone().unwrap_or_default(),
+        event_migration_percent: status.event_migration_percent,
         replication: cluster_metadata.cluster.as_ref().map_or(0, |cluster| cluster.replication.into()),
         format: cluster_metadata.format().into(),
         purge: status.purge.clone().map(encode_purge_status),

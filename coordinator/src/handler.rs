@@ -23,7 +23,6 @@ use docent_types::admission::{CertificateRequest, IssuedCertificates, check_node
 use docent_types::api_key::{ApiKeyId, MAX_API_KEYS, MAX_COLLECTION_API_KEYS};
 use docent_types::backup::BackupReport;
 use docent_types::backup::schedule::{BackupActivityChange, MIN_KEPT_BACKUPS};
-use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::collection::{CollectionState, MAX_CLUSTER_SHARDS, MAX_COLLECTIONS};
 use docent_types::experiment::ExperimentChange;
 use docent_types::health::HealthReport;
@@ -32,7 +31,7 @@ use docent_types::metadata::{ClusterMetadata, ModelState, reloading_version};
 use docent_types::model_import::ModelUploadChange;
 use docent_types::placement::{MoveCause, NodeState, PlacementChange, PlacementPlan, PlannedMove};
 use docent_types::purge::PurgeReport;
-use docent_types::{CollectionId, Error, ErrorKind, Keyspace, NodeId, Result, ShardId};
+use docent_types::{CollectionId, Error, ErrorKind, NodeId, Result, ShardId};
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 use std::collections::BTreeMap;
@@ -180,7 +179,7 @@ impl CoordinatorHandler {
                 let time = self.cluster_clock.wait_for_time(deadline).await?;
                 let metadata = self.leader_view.with_state(|state| state.metadata().clone());
                 let schema_revision = metadata.collections.require(self.collection)?.schema.revision;
-                let latest_ms = (metadata.format() >= CLUSTER_TIME_FORMAT).then_some(time.latest_ms);
+                let latest_ms = Some(time.latest_ms);
                 Ok(CoordinatorResponse::TimeAndSchemaRevision { now_ms: time.confirmed_ms, schema_revision, latest_ms })
             }
             CoordinatorRequest::ChangeCollections(change) => {
@@ -229,16 +228,12 @@ impl CoordinatorHandler {
                 let now_ms = self.clock.now_ms();
                 self.propose_update(CoordinatorCommand::UpdateConnector { update, now_ms }, deadline).await
             }
-            CoordinatorRequest::ReportEventCounts { node, events } => self.report_event_counts(node, &events),
+            CoordinatorRequest::ReportEventCounts { .. } => {
+                Err(Error::new(ErrorKind::Unsupported, "event counts are taken from heartbeats"))
+            }
             CoordinatorRequest::CheckReplicaLogs { node, logs } => self.check_replica_logs(node, &logs),
             CoordinatorRequest::Handshake(request) => self.handshake(request, deadline).await,
-            CoordinatorRequest::ListProblems => {
-                let mut report = self.health_report()?;
-                // An older node could not decode the report, and would take the coordinators for unreachable.
-                let format = self.leader_view.with_state(|state| state.metadata().format());
-                report.problems.retain(|problem| problem.kind.exists_in_format(format));
-                Ok(CoordinatorResponse::Problems(report))
-            }
+            CoordinatorRequest::ListProblems => Ok(CoordinatorResponse::Problems(self.health_report()?)),
             CoordinatorRequest::FinalizeUpgrade => self.finalize_upgrade(deadline).await,
             CoordinatorRequest::StartPurge => {
                 let command = CoordinatorCommand::StartPurge { now_ms: self.clock.now_ms(), is_partial: false };
@@ -462,6 +457,7 @@ impl CoordinatorHandler {
                 problems,
                 seconds_since_last_seen: problems::seconds_since_last_seen(state.metadata(), liveness, now),
                 split_progress: liveness.split_progress(),
+                migration_progress: liveness.migration_progress.clone(),
             }
         });
         Ok(report)
@@ -500,6 +496,7 @@ impl CoordinatorHandler {
             liveness.record_split_reports(heartbeat.node, heartbeat.splits, &heartbeat.shard_sizes);
             liveness.record_empty_shards(&heartbeat.shard_sizes, now_ms);
             liveness.record_removed_events(heartbeat.removed_events);
+            liveness.record_migration_progress(&heartbeat.shard_sizes, heartbeat.migration_progress);
             liveness.record_stored_bytes(heartbeat.stored_bytes);
             if let Some(report) = &heartbeat.serving {
                 liveness.record_serving_report(heartbeat.node, report, self.clock.monotonic());
@@ -525,22 +522,6 @@ impl CoordinatorHandler {
             tracing::info!(%shard, result, "a shard split has ended");
         }
         Ok(())
-    }
-
-    /// Records the event counts of user shards. They are not replicated: a new leader gets them within one heartbeat.
-    fn report_event_counts(&self, node: NodeId, events: &[(ShardId, u64)]) -> Result<CoordinatorResponse> {
-        self.proposer.check_leader()?;
-        if events.len() > MAX_HEARTBEAT_REPLICAS {
-            return Err(Error::invalid("events", format!("a node may report at most {MAX_HEARTBEAT_REPLICAS} shards")));
-        }
-        self.leader_view.with_state_and_liveness(|state, liveness| {
-            for &(shard, event_count) in events {
-                if shard.keyspace == Keyspace::Users && hosts_shard(state.metadata(), node, shard) {
-                    liveness.record_event_count(shard, event_count);
-                }
-            }
-        });
-        Ok(self.metadata_index_response())
     }
 
     fn job_report_command(&self, report: JobReport) -> CoordinatorCommand {
@@ -692,10 +673,6 @@ fn placement_command(metadata: &ClusterMetadata, change: PlacementChange) -> Res
     })
 }
 
-fn hosts_shard(metadata: &ClusterMetadata, node: NodeId, shard: ShardId) -> bool {
-    metadata.hosted_shard(shard).is_some_and(|placement| placement.is_on_node(node))
-}
-
 /// Rejects a heartbeat that is larger than any node would send.
 fn check_heartbeat_size(heartbeat: &Heartbeat, reports: &BTreeMap<CollectionId, CollectionReport>) -> Result<()> {
     let failed_count: usize = reports.values().map(|report| report.failed_versions.len()).sum();
@@ -708,6 +685,7 @@ fn check_heartbeat_size(heartbeat: &Heartbeat, reports: &BTreeMap<CollectionId, 
     if heartbeat.replicas.len() + heartbeat.deleted_replicas.len() > MAX_HEARTBEAT_REPLICAS
         || heartbeat.splits.len() + heartbeat.shard_sizes.len() > MAX_HEARTBEAT_REPLICAS
         || heartbeat.removed_events.len() > MAX_HEARTBEAT_REPLICAS
+        || heartbeat.migration_progress.len() > MAX_HEARTBEAT_REPLICAS
         || heartbeat.stored_bytes.len() > MAX_HEARTBEAT_REPLICAS
         || heartbeat.serving.as_ref().is_some_and(|report| report.queried_collections.len() > MAX_HEARTBEAT_REPLICAS)
     {
@@ -965,7 +943,7 @@ mod tests {
             log.train_in(CollectionId(id), TrainSettings::default(), &[]);
         }
         let node = NodeId(101);
-        let shards = vec![ShardId { collection: CollectionId(1), keyspace: Keyspace::Items, index: 0 }];
+        let shards = vec![ShardId { collection: CollectionId(1), keyspace: docent_types::Keyspace::Items, index: 0 }];
         let mut beat = Heartbeat { node, staged_versions: vec![(1, shards.clone())], ..Heartbeat::default() };
         let report = CollectionReport { failed_versions: vec![(1, String::new())], ..CollectionReport::default() };
         beat.collection_reports.insert(CollectionId(2), report);

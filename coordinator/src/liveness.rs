@@ -55,6 +55,8 @@ pub struct LivenessTracker {
     seen_empty_ms: BTreeMap<ShardId, i64>,
     /// About how many of the events in `shard_sizes` are no longer stored.
     removed_events: BTreeMap<ShardId, u64>,
+    /// The shards whose events are being migrated to blocks, each with the percentage that is done.
+    pub(crate) migration_progress: BTreeMap<ShardId, u8>,
     event_loads: BTreeMap<CollectionId, RecentEventCounter>,
     pub(crate) observed_event_counts: BTreeMap<CollectionId, ObservedEventCount>,
     /// The bytes of each shard whose collection has a limit on them.
@@ -278,6 +280,14 @@ impl LivenessTracker {
             .copied()
     }
 
+    /// Records the migrations among the shards that a node leads. A shard without a leader keeps its last progress.
+    pub(crate) fn record_migration_progress(&mut self, led_shards: &[(ShardId, u64)], progress: Vec<(ShardId, u8)>) {
+        for (shard, _) in led_shards {
+            self.migration_progress.remove(shard);
+        }
+        self.migration_progress.extend(progress);
+    }
+
     pub(crate) fn record_removed_events(&mut self, counts: Vec<(ShardId, u64)>) {
         self.removed_events.extend(counts);
     }
@@ -379,6 +389,7 @@ impl LivenessTracker {
         self.stored_bytes.retain(|shard, _| metadata.shard(*shard).is_some());
         self.seen_empty_ms.retain(|shard, _| metadata.shard(*shard).is_some());
         self.removed_events.retain(|shard, _| metadata.shard(*shard).is_some());
+        self.migration_progress.retain(|shard, _| metadata.shard(*shard).is_some());
         self.shard_sizes.retain(|shard, _| metadata.shard(*shard).is_some());
         for shard in metadata.shards() {
             self.update_lagging_replicas(shard.id, &shard.serving_replicas, now);

@@ -61,6 +61,9 @@ pub struct NodeSettings {
     pub disk_reserve_bytes: u64,
     /// Interval between digest comparisons of each shard's replicas, which read the whole shard; 0 disables them.
     pub verify_interval_s: u64,
+    /// Interval at which a busy shard's new events are folded into blocks, which take less space, if they are a
+    /// sixteenth of the shard. A shard that gets no event for 1/120 of this time is folded then.
+    pub fold_interval_s: u32,
     /// The longest time that a purge waits for the training jobs, backups and exports that began before it, at most a
     /// week. After that, the jobs are cancelled and the others fail.
     pub purge_wait_s: u64,
@@ -207,6 +210,7 @@ impl Default for NodeSettings {
             memory_budget_bytes: None,
             disk_reserve_bytes: 256 << 20,
             verify_interval_s: 3_600,
+            fold_interval_s: 3_600,
             purge_wait_s: 14_400,
             deleted_replica_keep_s: 3_600,
             backup_dir: None,

@@ -15,10 +15,12 @@ use crate::housekeeping::disk_monitor;
 use crate::housekeeping::erasure_list::ErasureListTask;
 use crate::housekeeping::erasure_list_refresh::{ListChangeService, keep_erasure_lists_current};
 use crate::housekeeping::event_expiry::EventExpiry;
+use crate::housekeeping::event_folding::EventFolding;
 use crate::housekeeping::purge::{PurgeReadiness, Purger};
 use crate::housekeeping::recommendation_expiry::RecommendationExpiry;
 use crate::housekeeping::scheduled_backup::{BackupWriter, ScheduledBackupTask};
 use crate::housekeeping::split::SplitDriver;
+use crate::housekeeping::store_rewrite::StoreRewriter;
 use crate::housekeeping::user_vector_cleanup::UserVectorCleanup;
 use crate::internal_error;
 use crate::live_counts::experiments::{EnrollmentSweeper, ExperimentCountCache};
@@ -57,9 +59,9 @@ use crate::training::system_memory::read_limit_bytes;
 use crate::training::transport::{RpcWorkerTransport, TrainService};
 use docent_algorithms::presets::ALGORITHMS;
 use docent_gateway::audit::AuditWriter;
-use docent_gateway::data::deferred_writes;
 use docent_gateway::data::recommendation_store::RecommendationStore;
 use docent_gateway::data::retention::RetentionCheck;
+use docent_gateway::data::write_queue;
 use docent_gateway::{Gateway, GatewaySettings, QueryServer};
 use docent_journal::Journal;
 use docent_meta::LocalMetaStore;
@@ -422,7 +424,7 @@ impl Node {
             let step_timeout = Duration::from_millis(self.settings.shutdown_timeout_ms) / 3;
             // Transfer leaderships while still serving. Otherwise each led shard would be leaderless until an election.
             transfer_all_leaderships(&self.replicas, step_timeout).await;
-            deferred_writes::flush(&self.gateway).await;
+            write_queue::flush(&self.gateway).await;
             // Close the groups before the tasks. Requests still in flight here then complete through other nodes.
             let are_groups_closed = tokio::time::timeout(step_timeout, self.multi_raft.shutdown()).await.is_ok();
             let are_tasks_finished = self.supervisor.shutdown(step_timeout).await;
@@ -468,10 +470,10 @@ impl NodeDependencies {
             }
         });
 
-        while receiver.borrow_and_update().cluster.is_none() {
+        while let Some(reason) = reason_to_wait(&mut receiver) {
             match tokio::time::timeout(WARNING_INTERVAL, receiver.changed()).await {
                 Ok(changed) => changed.map_err(internal_error)?,
-                Err(_) => tracing::warn!("no coordinator has sent the cluster metadata yet; waiting"),
+                Err(_) => tracing::warn!("{reason}; waiting"),
             }
         }
         Ok(receiver)
@@ -529,7 +531,7 @@ impl NodeDependencies {
         gateway.set_local_not_ready_reason(Some("this node is starting".to_owned()));
         gateway.set_local_items(&shared.replicas);
         gateway.set_local_products(&shared.collections);
-        gateway.deferred_writes().set_max_bytes(self.memory_limits.deferred_writes as usize);
+        gateway.write_queue().set_max_bytes(self.memory_limits.deferred_writes as usize);
         for pool in gateway.pools() {
             pool.held_lists.set_max_bytes(self.memory_limits.held_lists as usize / 2);
         }
@@ -587,7 +589,6 @@ impl NodeDependencies {
         self.spawn_training_tasks(&shared, &gateway, worker);
         self.spawn_readiness_monitor(&shared, &gateway, staged, purge);
         self.spawn_periodic_tasks(&shared, &gateway);
-        gateway.router().spawn_append_rounds(&self.supervisor);
         self.supervisor.spawn_cancellable("flood throttle", OnExit::Fatal, gateway.flood_throttle().clone().run());
 
         Ok(Node {
@@ -848,7 +849,7 @@ impl NodeDependencies {
             recent_alerts: self.recent_alerts.clone(),
             gateway: gateway.clone(),
         };
-        let heartbeats = sender.send_heartbeats(staged, deleted_replicas, shared.cluster_metadata.clone());
+        let heartbeats = sender.send_heartbeats(staged, deleted_replicas);
         self.supervisor.spawn_cancellable("heartbeat", OnExit::Fatal, heartbeats);
         let gateway = gateway.clone();
         let clock_check = async move { RetentionCheck::new(&gateway).follow_majority_clock().await };
@@ -927,6 +928,12 @@ impl NodeDependencies {
         worker: Arc<TrainingWorker>,
     ) -> PurgeReadiness {
         let readiness = PurgeReadiness::default();
+        let store = StoreRewriter {
+            store: storage.store.clone(),
+            reserve: storage.reserve.clone(),
+            threads: self.platform.threads,
+            supervisor: self.supervisor.clone(),
+        };
         let purger = Purger {
             node: shared.node_id,
             cluster_metadata: shared.cluster_metadata.clone(),
@@ -935,17 +942,16 @@ impl NodeDependencies {
             replicas: shared.replicas.clone(),
             meta_store: self.meta_store.clone(),
             journal: storage.journal.clone(),
-            store: storage.store.clone(),
-            reserve: storage.reserve.clone(),
+            store: store.clone(),
             part_store: shared.part_store.clone(),
             training_snapshots: shared.training_snapshots.clone(),
             worker,
             threads: self.platform.threads,
-            supervisor: self.supervisor.clone(),
             readiness: readiness.clone(),
             reader_timeout: Duration::from_secs(self.settings.purge_wait_s),
         };
         self.supervisor.spawn_cancellable("purge", OnExit::Fatal, purger.run());
+        self.supervisor.spawn_cancellable("store garbage", OnExit::Fatal, store.run());
         readiness
     }
 
@@ -1008,6 +1014,15 @@ impl NodeDependencies {
         };
         supervisor.spawn_cancellable("event expiry", OnExit::Fatal, event_expiry.run());
 
+        let event_folding = EventFolding {
+            recent_alerts: self.recent_alerts.clone(),
+            replicas: shared.replicas.clone(),
+            cluster_metadata: shared.cluster_metadata.clone(),
+            threads: self.platform.threads,
+            interval: Duration::from_secs(self.settings.fold_interval_s.into()),
+        };
+        supervisor.spawn_cancellable("event folding", OnExit::Fatal, event_folding.run());
+
         let trimmer = BrowserEventTrimmer {
             signal: shared.quota_signal.clone(),
             replicas: shared.replicas.clone(),
@@ -1056,7 +1071,7 @@ impl NodeDependencies {
             threads: self.platform.threads,
         };
         supervisor.spawn_cancellable("enrollment sweeper", OnExit::Fatal, enrollment_sweeper.run());
-        supervisor.spawn_cancellable("deferred writer", OnExit::Fatal, deferred_writes::run_writer(gateway.clone()));
+        supervisor.spawn_cancellable("write queue", OnExit::Fatal, write_queue::run_writer(gateway.clone()));
         let results_updater = ResultsUpdater {
             replicas: shared.replicas.clone(),
             collections: shared.collections.clone(),
@@ -1170,6 +1185,21 @@ async fn listen(platform: &Platform, key: &str, addr: &str) -> Result<Box<dyn Ne
         };
         Error::new(ErrorKind::Conflict, message)
     })
+}
+
+/// Returns why the node cannot serve with the newest metadata, or `None` if it can.
+fn reason_to_wait(receiver: &mut watch::Receiver<Arc<ClusterMetadata>>) -> Option<&'static str> {
+    let metadata = receiver.borrow_and_update();
+    if metadata.cluster.is_none() {
+        Some("no coordinator has sent the cluster metadata yet")
+    } else if metadata.is_too_old_to_serve() {
+        Some(
+            "the cluster's format is too old for a rolling upgrade: stop all members and start them with this binary, \
+             so that the coordinators raise it (docs/upgrades.md)",
+        )
+    } else {
+        None
+    }
 }
 
 /// Opens the journal, the state store and the part store. The journal comes first: it is the source of truth, from

@@ -14,7 +14,7 @@ use docent_rules::filter::{ComparisonOperator, PostfixStep, Predicate, ScanFilte
 use docent_rules::formula::{BinaryOperator, BoostFormula, FormulaStep, UnaryOperator};
 use docent_serving::algorithm::ItemPayloadKind;
 use docent_shard::items::import::{FieldName, FieldValue, PriorState, UndoRecord};
-use docent_shard::layout::record::{DeletedRecord, ErasedRecord, EventRecord, ItemRecord, UserRecord};
+use docent_shard::layout::record::{DeletedRecord, ErasedRecord, ItemRecord, UserRecord};
 use docent_shard::lifecycle::split::{SplitPhase, SplitRecord};
 use docent_types::codec::{FORMAT_VERSION, FieldSince34};
 use docent_types::command::{EventSelector, ItemCommand, ItemOutcome, RestoreOutcome, UserCommand, UserOutcome};
@@ -92,6 +92,7 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
         SplitPhase
     );
     inner!(docent_types::command::DeletionReason);
+    inner!(docent_types::append::AppendPolicy, docent_types::append::FoldStep);
     inner!(MergeStep, VisitorState, shard::SnapshotStep);
     inner!(docent_types::purge::PurgeReport);
     inner!(docent_types::order_owner::HeldOrder);
@@ -245,7 +246,8 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<ItemCommand>(),
         layout::<ItemOutcome>(),
         layout::<UserRecord>(),
-        layout::<EventRecord<'static>>(),
+        layout::<docent_types::legacy::FlatRecord<'static>>(),
+        layout::<docent_types::append::FoldState>(),
         layout::<ItemRecord>(),
         layout::<ErasedRecord>(),
         layout::<DeletedRecord>(),

@@ -22,7 +22,7 @@ pub struct Cluster {
     pub is_ready: bool,
     /// Version of the live model, or 0 if no model is live.
     pub live_version: u64,
-    /// What replaces the live model: `daily`, `scheduled` or `paused`. Absent until an upgrade from 0.2.0 is finalized.
+    /// What replaces the live model: `daily`, `scheduled` or `paused`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model_updates: Option<String>,
     /// Why model updates are paused, or what the next one waits for.
@@ -34,6 +34,9 @@ pub struct Cluster {
     pub metadata_index: u64,
     /// Format in which the cluster writes records and messages. Finalizing an upgrade raises it.
     pub format: u32,
+    /// Percentage of the stored events that are converted to that format. Absent unless a migration is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event_migration_percent: Option<u32>,
     pub coordinators: Vec<Member>,
     pub nodes: Vec<Member>,
     /// The shards of the request's collection, or of all if the caller may reach all and has named none.
@@ -67,7 +70,7 @@ pub struct HealthProblem {
     pub message: String,
     /// What to do about it. Commands are in backticks.
     pub fix: String,
-    /// Heading for all problems of this kind. A node of 0.2.0 sends neither this, `severity` nor `alert`.
+    /// Heading for all problems of this kind.
     pub title: Option<String>,
     /// How prominently to show the problem.
     #[schema(value_type = Option<external_schemas::ProblemSeverity>)]

@@ -11,6 +11,7 @@
 //! See `docs/design/formats-and-upgrades.md#numbered-fields`.
 
 mod added_field;
+pub mod byte_string;
 mod decoder;
 mod encoder;
 #[cfg(test)]
@@ -25,14 +26,14 @@ pub use namespace::{NAMESPACE, after_namespace};
 use crate::error::{Error, ErrorKind, Result};
 use bytes::Bytes;
 use decoder::Decoder;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The newest format that this binary reads and writes.
 pub const FORMAT_VERSION: u8 = 36;
 
-/// The oldest format of a cluster, of its members and of a backup. Older ones are refused.
-pub const MIN_CLUSTER_FORMAT: u8 = 34;
+/// The format of the previous release, from which a rolling upgrade starts. Older members are refused, and no node
+/// serves in a cluster of an older format. Older *data* is the subject of [`crate::legacy`].
+pub const MIN_PEER_FORMAT: u8 = 35;
 
 /// The first format with field numbers.
 const NUMBERED_FIELDS_FORMAT: u8 = 34;
@@ -70,17 +71,6 @@ pub fn encoded_len<T: Serialize>(value: &T) -> usize {
     1 + size.expect("computing an encoded length cannot fail")
 }
 
-/// Extracts the last field of a packed value, as if that field had been encoded alone. `Head` is the type of
-/// everything before it, and `subject` names the value in errors.
-///
-/// # Errors
-/// `Corrupt` if `bytes` do not begin with a `Head`.
-pub fn encoded_tail<Head: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<Bytes> {
-    let (format, body) = bytes.split_at(bytes.len().min(1));
-    let (_, rest) = postcard::take_from_bytes::<Head>(body).map_err(|error| decode_error(subject, &error))?;
-    Ok([format, rest].concat().into())
-}
-
 /// Returns the error for data in a format that this binary does not read. `subject` names the data.
 pub fn unsupported_format_error(subject: &str, found: u32) -> Error {
     let message = if found > FORMAT_VERSION.into() {
@@ -95,23 +85,6 @@ pub fn unsupported_format_error(subject: &str, found: u32) -> Error {
         )
     };
     Error::new(ErrorKind::Unsupported, message)
-}
-
-/// Checks that the format of a cluster or of a backup is not older than [`MIN_CLUSTER_FORMAT`]. `subject` names the data.
-///
-/// It also applies to the [`format_of`] a value that contains the cluster metadata, which only 0.1.0 wrote packed.
-///
-/// # Errors
-/// `Unsupported`, with the steps that migrate the data.
-pub fn check_min_cluster_format(subject: &str, format: u32) -> Result<()> {
-    if format >= u32::from(MIN_CLUSTER_FORMAT) {
-        return Ok(());
-    }
-    let message = format!(
-        "{subject} is from docent 0.1.0, whose data this binary does not read: use docent 0.2.0 to load the data, train \
-         a new model and take a backup, and restore that into a new cluster (docs/upgrades.md)"
-    );
-    Err(Error::new(ErrorKind::Unsupported, message))
 }
 
 /// Decodes a value that must fill `bytes` exactly. `subject` names it in errors, as in "user record".

@@ -2,7 +2,7 @@
 
 use crate::DAY_MS;
 use crate::admission::describe_duration;
-use crate::codec::FieldSince34;
+use crate::codec::{FieldSince34, FieldSince36};
 use crate::collection::CollectionId;
 use crate::id::NodeId;
 use crate::shard::ShardId;
@@ -13,9 +13,6 @@ use std::collections::BTreeMap;
 
 /// The field of the error that refuses a shard's recovery until the coordinators have marked its lost nodes as down.
 pub const UNCONFIRMED_LOSS_FIELD: &str = "unconfirmed_loss";
-
-/// The format that has added the kinds from `DiskFullSoon` on, and the records and reports from which they follow.
-pub const EXTENDED_HEALTH_FORMAT: u8 = 35;
 
 /// How long before its expiry a key or a certificate for clients is a problem.
 pub const EXPIRY_NOTICE_MS: i64 = 14 * DAY_MS;
@@ -320,11 +317,6 @@ impl HealthProblemKind {
         };
         (follows as u8, self as u8)
     }
-
-    /// Returns true if every member of a cluster with this format can decode the kind.
-    pub fn exists_in_format(self, format: u8) -> bool {
-        format >= EXTENDED_HEALTH_FORMAT || (self as u8) < (HealthProblemKind::DiskFullSoon as u8)
-    }
 }
 
 /// Describes an expiry as "expires in 9 days" or "expired 3 hours ago".
@@ -345,6 +337,9 @@ pub struct HealthReport {
     pub seconds_since_last_seen: BTreeMap<NodeId, u64>,
     /// The progress of the running splits, by parent.
     pub split_progress: BTreeMap<ShardId, SplitProgress>,
+    /// The shards whose events are being migrated to blocks, each with the percentage that is done.
+    #[serde(with = "FieldSince36::<4>")]
+    pub migration_progress: BTreeMap<ShardId, u8>,
 }
 
 /// A condition that needs an operator's attention.
@@ -366,16 +361,5 @@ impl HealthProblem {
     /// Creates a problem that names no shard, member or collection.
     pub fn new(kind: HealthProblemKind, message: String) -> HealthProblem {
         HealthProblem { kind, shard: None, member: None, message, collection: None }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn format_34_has_only_the_kinds_that_were_released_with_it() {
-        assert_eq!(HealthProblemKind::all().filter(|kind| kind.exists_in_format(34)).count(), 24);
-        assert!(HealthProblemKind::all().all(|kind| kind.exists_in_format(35)));
     }
 }

@@ -18,8 +18,8 @@ use docent_types::{Result, SlotRange, UserId};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// A state with more queued records is dropped. Nobody reads it, or adding them would delay the serving thread.
-const MAX_QUEUED_RECORDS: usize = 2_000;
+/// A state with more queued events is dropped. Nobody reads it, or adding them would delay the serving thread.
+const MAX_QUEUED_BYTES: usize = 256 << 10;
 /// Live counts create no state for a user with fewer events. Those are quick to read, and an import has many such users.
 const MIN_EVENTS_FOR_COUNTS: usize = 200;
 
@@ -81,13 +81,13 @@ impl ActiveUsers {
         ActiveUsers { cache: pool.new_cache(slots, changes.clone()), changes }
     }
 
-    /// Queues the encoded events that a committed entry has added, if their user has a state.
-    pub fn add_events(&self, user_id: &UserId, records: &[Bytes]) {
+    /// Queues the block of events that a committed entry has added, if their user has a state.
+    pub fn add_events(&self, user_id: &UserId, block: &Bytes) {
         self.cache.update(user_id.as_arc(), |entry| {
             let mut queued = entry.user.queued.lock();
-            queued.extend_from_slice(records);
-            let bytes = entry.bytes + queued_bytes(records);
-            (queued.len() <= MAX_QUEUED_RECORDS).then(|| ActiveUserEntry { user: entry.user.clone(), bytes })
+            queued.push(block.clone());
+            let bytes = entry.bytes + queued_bytes(std::slice::from_ref(block));
+            (queued_bytes(&queued) <= MAX_QUEUED_BYTES).then(|| ActiveUserEntry { user: entry.user.clone(), bytes })
         });
     }
 
@@ -145,9 +145,9 @@ impl ActiveUsers {
         // After an error, the state stays unloaded.
         let Some(mut state) = loaded.take() else { return Ok(None) };
         let records = std::mem::take(&mut *user.queued.lock());
-        if !records.is_empty() {
+        for block in &records {
             state.summary = None;
-            Arc::make_mut(&mut state.activity).add_records(&user.shard, &user.schema, &records, state.read_sequence)?;
+            Arc::make_mut(&mut state.activity).add_records(&user.shard, &user.schema, block, state.read_sequence)?;
         }
         let activity = state.activity.clone();
         *loaded = Some(state);

@@ -21,6 +21,7 @@ pub(crate) fn register_counters() {
         "docent_event_expiry_errors_total",
         "docent_events_evicted_total",
         "docent_events_expired_total",
+        "docent_events_folded_total",
         "docent_popularity_counts_total",
         "docent_popularity_updates_total",
         "docent_recommendations_expired_total",

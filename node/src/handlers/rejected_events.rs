@@ -4,13 +4,12 @@
 
 use crate::internal_error;
 use crate::replicas::local_replica::{LocalReplica, UserReplicaState};
-use bytes::Bytes;
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
-use docent_shard::layout::event_view::AppendView;
+use docent_types::Result;
+use docent_types::append::EventBatch;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
-use docent_types::{Result, codec};
 use std::collections::BTreeMap;
 
 /// The number of events whose users may be looked up on the serving thread.
@@ -21,49 +20,72 @@ const MAX_INLINE_EVENTS: usize = 64;
 pub(crate) struct RejectedEvents(BTreeMap<usize, EventOutcome>);
 
 impl RejectedEvents {
-    /// Finds the events to reject.
+    /// Finds the events to reject. A command that appends none has none.
     ///
     /// # Errors
     /// `NotLeader` if there are any and this replica is not the leader, or an error of the store.
     pub(crate) async fn find(
         replica: &LocalReplica,
         users: &UserReplicaState,
-        append: &AppendView<'_>,
+        command: &UserCommand,
         deadline: Deadline,
     ) -> Result<RejectedEvents> {
-        let is_long = append.event_count() > MAX_INLINE_EVENTS;
-        if block_in_place_if(is_long, || users.machine.rejected_events(&*replica.view()?, append))?.is_empty() {
+        let event_count = appended_event_count(command);
+        let is_long = event_count > MAX_INLINE_EVENTS;
+        if event_count == 0
+            || block_in_place_if(is_long, || users.machine.rejected_events(&*replica.view()?, command))?.is_empty()
+        {
             return Ok(RejectedEvents::default());
         }
         // A rejection is final, so it must not rest on a state that lacks an acknowledged opt-in.
         let read = replica.read_at_leader(deadline, |view| {
-            block_in_place_if(is_long, || users.machine.rejected_events(view, append))
+            block_in_place_if(is_long, || users.machine.rejected_events(view, command))
         });
         Ok(RejectedEvents(read.await?.0))
     }
 
-    /// Like [`RejectedEvents::find`] if the command replaces events, as every write of order lines does.
-    pub(crate) async fn find_in_replacement(
-        replica: &LocalReplica,
-        users: &UserReplicaState,
-        command: &UserCommand,
-        deadline: Deadline,
-    ) -> Result<RejectedEvents> {
-        let UserCommand::ReplaceEvents { events } = command.innermost() else { return Ok(RejectedEvents::default()) };
-        let append = AppendView::new(events);
-        RejectedEvents::find(replica, users, &append, deadline).await
+    /// Removes the rejected events from the append in which they were found.
+    pub(crate) fn remove_from(&self, command: &mut UserCommand) -> Result<()> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        match command {
+            UserCommand::AppendEvents { events: batch, .. } => {
+                *batch = block_in_place_if(batch.event_count() > MAX_INLINE_EVENTS, || {
+                    batch.to_events().map(|events| EventBatch::new(&self.without_rejected(events)))
+                })?;
+            }
+            UserCommand::Append { events, .. }
+            | UserCommand::ReplaceEvents { events }
+            | UserCommand::ImportEvents { events } => *events = self.without_rejected(std::mem::take(events)),
+            UserCommand::Idempotent { idempotency_key, command, .. } => {
+                *idempotency_key = self.key_of_remainder(*idempotency_key);
+                self.remove_from(command)?;
+            }
+            UserCommand::Forwarded { command, .. } | UserCommand::IfRevision { command, .. } => {
+                self.remove_from(command)?;
+            }
+            _ => return Err(internal_error("events were rejected in a command that is not an append")),
+        }
+        Ok(())
     }
 
-    /// Returns the encoded append without the rejected events.
-    pub(crate) fn remove_from(&self, command: Bytes) -> Result<Bytes> {
-        if self.0.is_empty() {
-            return Ok(command);
+    fn without_rejected(&self, events: Vec<Event>) -> Vec<Event> {
+        let kept = events.into_iter().enumerate().filter(|(index, _)| !self.0.contains_key(index));
+        kept.map(|(_, event)| event).collect()
+    }
+
+    /// Returns the idempotency key of the shortened append. A retry can lose other events than the first attempt did,
+    /// and must then not get that attempt's outcomes, which belong to other positions.
+    fn key_of_remainder(&self, key: u64) -> u64 {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&key.to_le_bytes());
+        for index in self.0.keys() {
+            hasher.update(&(*index as u64).to_le_bytes());
         }
-        let mut command: UserCommand = codec::decode("an append", &command)?;
-        let events = events_of(&mut command)?;
-        let kept = std::mem::take(events).into_iter().enumerate().filter(|(index, _)| !self.0.contains_key(index));
-        *events = kept.map(|(_, event)| event).collect();
-        Ok(codec::encode(&command))
+        let mut bytes = [0; 8];
+        hasher.finalize_xof().fill(&mut bytes);
+        u64::from_le_bytes(bytes)
     }
 
     /// Turns the outcome of the shortened append into that of the original one.
@@ -82,10 +104,43 @@ impl RejectedEvents {
     }
 }
 
-fn events_of(command: &mut UserCommand) -> Result<&mut Vec<Event>> {
-    match command {
-        UserCommand::Append { events, .. } | UserCommand::ReplaceEvents { events } => Ok(events),
-        UserCommand::Idempotent { command, .. } | UserCommand::Forwarded { command, .. } => events_of(command),
-        _ => Err(internal_error("events were rejected in a command that is not an append")),
+fn appended_event_count(command: &UserCommand) -> usize {
+    match command.innermost() {
+        UserCommand::AppendEvents { events, .. } => events.event_count(),
+        UserCommand::Append { events, .. }
+        | UserCommand::ReplaceEvents { events }
+        | UserCommand::ImportEvents { events } => events.len(),
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use docent_types::append::AppendPolicy;
+    use docent_types::{EventId, ItemId, UserId};
+
+    /// Returns the key and the users of an append of one event for each of a, b and c.
+    fn shorten(rejected_indexes: &[usize]) -> (u64, Vec<String>) {
+        let events = ["a", "b", "c"].map(|user| {
+            let user_id = UserId::new(user).unwrap();
+            Event::new(EventId::new("e").unwrap(), user_id, ItemId::new("i").unwrap(), "view".into(), 1)
+        });
+        let append = Box::new(UserCommand::append(&events, AppendPolicy::Replace));
+        let mut command = UserCommand::Idempotent { idempotency_key: 7, command: append, timing: None };
+        let rejected = RejectedEvents(rejected_indexes.iter().map(|index| (*index, EventOutcome::Erased)).collect());
+        rejected.remove_from(&mut command).unwrap();
+        let UserCommand::Idempotent { idempotency_key, command, .. } = command else { panic!("no key") };
+        let UserCommand::AppendEvents { events, policy: AppendPolicy::Replace } = *command else { panic!("no append") };
+        (idempotency_key, events.to_events().unwrap().iter().map(|event| event.user_id.to_string()).collect())
+    }
+
+    #[test]
+    fn attempts_share_their_key_only_if_they_keep_the_same_events() {
+        assert_eq!(shorten(&[]).0, 7);
+        assert_eq!(shorten(&[1]).1, ["a", "c"]);
+        assert_eq!(shorten(&[1]), shorten(&[1]));
+        assert_ne!(shorten(&[1]).0, 7);
+        assert_ne!(shorten(&[1]).0, shorten(&[2]).0);
     }
 }

@@ -1,9 +1,9 @@
 //! Handles the requests that gateways send to the shards on this node. They are defined in
 //! `docent_proto::internal::shard`.
 
-mod append_batch;
 mod exposure_summary;
 mod history_items;
+mod legacy;
 mod products;
 mod request_span;
 mod search;
@@ -43,8 +43,6 @@ use docent_serving::item_table::TableSearch;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_serving::search_batcher::SearchBatcher;
 use docent_shard::items::import::store_rows::StoreRowId;
-use docent_shard::layout::event_view::{AppendView, UserCommandView};
-use docent_shard::layout::record::try_decode;
 use docent_shard::lifecycle::split::SplitPhase;
 use docent_shard::users::erasure_list::FilteredChunk;
 use docent_shard::users::order_owners::{imported_placement_keys, search_orders};
@@ -124,16 +122,13 @@ impl ShardService {
         }
     }
 
-    /// Dispatches a request. `body` is its encoded form, from which a user command is proposed without encoding it
-    /// again.
-    async fn handle_request(&self, request: ShardRequest, body: &[u8], deadline: Deadline) -> Result<ShardResponse> {
+    async fn handle_request(&self, request: ShardRequest, deadline: Deadline) -> Result<ShardResponse> {
         match request {
-            ShardRequest::WriteUsers { shard, command } => {
-                self.write_users(shard, command.into(), body, deadline).await
-            }
+            ShardRequest::WriteUsers { shard, command } => self.write_users(shard, command, deadline).await,
             ShardRequest::AppendBatch(bodies) => self.append_batch(&bodies, deadline).await,
             ShardRequest::WriteItems { shard, command } => self.write_items(shard, command, deadline).await,
-            ShardRequest::GetUser { shard, user_id } => self.get_user(shard, user_id, deadline).await,
+            ShardRequest::GetUser { shard, user_id } => self.get_user(shard, user_id, true, deadline).await,
+            ShardRequest::GetUserProfile { shard, user_id } => self.get_user(shard, user_id, false, deadline).await,
             ShardRequest::GetReceipt { shard, id } => {
                 let (replica, _) = self.readable_user_replica(shard)?;
                 let (receipt, _) = replica.read_at_leader(deadline, |view| read_receipt(view, id)).await?;
@@ -487,45 +482,26 @@ impl ShardService {
         Ok((replica, items))
     }
 
-    /// Proposes `command` by copying it out of `body`, the encoded request that it was read from.
-    async fn write_users(
-        &self,
-        shard: ShardId,
-        command: UserCommandView<'_>,
-        body: &[u8],
-        deadline: Deadline,
-    ) -> Result<ShardResponse> {
+    async fn write_users(&self, shard: ShardId, mut command: UserCommand, deadline: Deadline) -> Result<ShardResponse> {
         let (replica, users) = self.replicas.user_replica(shard)?;
-        if let UserCommandView::Owned(command) = &command {
-            users.services.get::<ReplicaSnapshots>().wait_if_merges_paused(command).await;
-        }
-        if !matches!(command, UserCommandView::Owned(UserCommand::Split(_))) {
+        users.services.get::<ReplicaSnapshots>().wait_if_merges_paused(&command).await;
+        if !matches!(command, UserCommand::Split(_)) {
             replica.wait_until_writable(deadline).await?;
         }
-        if let UserCommandView::Owned(command) = &command
-            && command.may_add_blocks()
-            && replica.group.is_leader()
-        {
+        if command.may_add_blocks() && replica.group.is_leader() {
             let collection = self.collections.get(shard.collection)?.state();
             charge_growth(&replica, &collection, |tx, index| {
                 users.machine.apply(tx, index, command.clone()).map(drop)
             })?;
         }
-        let rejected = match &command {
-            UserCommandView::Append(append) => RejectedEvents::find(&replica, &users, append, deadline).await?,
-            UserCommandView::Owned(owned) => {
-                RejectedEvents::find_in_replacement(&replica, &users, owned, deadline).await?
-            }
-        };
-        let payload = match &command {
-            UserCommandView::Owned(erasure) if matches!(erasure.innermost(), UserCommand::DeleteUser { .. }) => {
-                let collection = self.collections.get(shard.collection)?;
-                let rules = ResultRules::current(&collection, &users);
-                let wrapped = Box::pin(rules.keep_results(&replica, erasure.clone(), self.threads, deadline)).await?;
-                codec::encode(&wrapped)
-            }
-            _ => rejected.remove_from(ShardRequest::user_command(body)?)?,
-        };
+        let rejected = RejectedEvents::find(&replica, &users, &command, deadline).await?;
+        rejected.remove_from(&mut command)?;
+        if matches!(command.innermost(), UserCommand::DeleteUser { .. }) {
+            let collection = self.collections.get(shard.collection)?;
+            let rules = ResultRules::current(&collection, &users);
+            command = Box::pin(rules.keep_results(&replica, command, self.threads, deadline)).await?;
+        }
+        let payload = codec::encode(&command);
         // The memory is freed while it is still in the processor's cache, and is not held during replication.
         drop(command);
         let (position, bytes) = replica.propose(payload, deadline).await?;
@@ -607,12 +583,20 @@ impl ShardService {
 
     /// Reads a user as the API shows it. This counts the user's events, which may be many, so it runs on a blocking
     /// thread.
-    async fn get_user(&self, shard: ShardId, user_id: UserId, deadline: Deadline) -> Result<ShardResponse> {
+    async fn get_user(
+        &self,
+        shard: ShardId,
+        user_id: UserId,
+        should_count_events: bool,
+        deadline: Deadline,
+    ) -> Result<ShardResponse> {
         let (replica, users) = self.readable_user_replica(shard)?;
         let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
         let machine = users.machine;
-        let read = self.threads.run_blocking(move || machine.user(&*view, &user_id)).await;
-        let user = read.map_err(internal_error)??;
+        let read = move || {
+            if should_count_events { machine.user(&*view, &user_id) } else { machine.profile(&*view, &user_id) }
+        };
+        let user = self.threads.run_blocking(read).await.map_err(internal_error)??;
         Ok(ShardResponse::User(user))
     }
 
@@ -776,16 +760,6 @@ fn map_shards<T>(
     shards.into_iter().map(|(shard, ids)| (shard, read(shard, &ids))).collect()
 }
 
-/// The first variant of [`ShardRequest`], if its command appends events. Variants and fields are encoded by position.
-#[derive(serde::Deserialize)]
-pub enum AppendRequest<'a> {
-    WriteUsers {
-        shard: ShardId,
-        #[serde(borrow)]
-        command: AppendView<'a>,
-    },
-}
-
 impl RpcHandler for ShardService {
     fn call(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<Bytes>> {
         let call = self.call_shard(body, deadline);
@@ -799,14 +773,9 @@ impl RpcHandler for ShardService {
     fn call_shard(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'static, Result<ShardResponse>> {
         let service = self.clone();
         async move {
-            // Events are checked in place, which costs a fraction of decoding them.
-            if let Some(AppendRequest::WriteUsers { shard, command }) = try_decode(&body) {
-                request_span::describe_user_write(shard);
-                return service.write_users(shard, UserCommandView::Append(command), &body, deadline).await;
-            }
             let request = ShardRequest::decode(&body)?;
             request_span::describe(&request);
-            service.handle_request(request, &body, deadline).await
+            service.handle_request(request, deadline).await
         }
         .boxed()
     }

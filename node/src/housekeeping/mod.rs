@@ -8,11 +8,13 @@
 //! | `erasure_list_refresh` | writes an erasure list soon after it has changed |
 //! | `recommendation_expiry` | removes expired stored recommendations |
 //! | `event_expiry` | deletes events at the end of their retention period |
+//! | `event_folding` | moves single events, and those of older formats, into blocks |
 //! | `browser_quota` | deletes a page's oldest events before they exceed their user's quota |
 //! | `user_vector_cleanup` | removes the users' vectors that no version can use |
 //! | `merge_recovery` | finishes interrupted merges and erasures |
 //! | `scheduled_backup` | takes the backups that the coordinators assign to this node |
 //! | `disk_monitor` | handles a full or corrupt disk |
+//! | `store_rewrite` | rewrites the store for a purge, or to release its garbage |
 //! | `disk_forecast` | estimates when the disk will be full |
 //! | `split` | splits the shards that this node leads |
 //! | `data_dir_search` | searches all files of a stopped member for a text |
@@ -25,9 +27,11 @@ pub mod disk_monitor;
 pub(crate) mod erasure_list;
 pub(crate) mod erasure_list_refresh;
 pub(crate) mod event_expiry;
+pub(crate) mod event_folding;
 pub(crate) mod merge_recovery;
 pub(crate) mod purge;
 pub(crate) mod recommendation_expiry;
 pub mod scheduled_backup;
 pub mod split;
+pub(crate) mod store_rewrite;
 pub(crate) mod user_vector_cleanup;

@@ -14,11 +14,9 @@ use docent_proto::internal::metadata_stream::{MetadataAssembler, encode_changes}
 use docent_rpc::GrpcPeerClient;
 use docent_runtime::{Deadline, RecentAlerts};
 use docent_types::admission::CaFingerprint;
-use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
-use docent_types::health::{EXTENDED_HEALTH_FORMAT, HealthProblem, HealthProblemKind};
+use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMetadata, is_outdated_metadata_error, outdated_metadata_error};
 use docent_types::placement::PlacementChange;
-use docent_types::retention::AUTOMATIC_EXPIRY_FORMAT;
 use docent_types::upgrade::{BuildInfo, Feature};
 use docent_types::{CollectionId, Error, ErrorKind, NodeId, ReplicaId, Result, ShardId, codec};
 use futures::StreamExt;
@@ -281,7 +279,7 @@ pub(super) fn is_untrusted_coordinator(error: &Error) -> bool {
 
 /// Returns true if the error shows a member that the coordinators are empty, an old copy, or another cluster's.
 pub(super) fn is_from_foreign_coordinators(error: &Error) -> bool {
-    // A position from release 0.1.0 has no timeline, so such coordinators may notice only that the node is unknown.
+    // If this node's position has no timeline, such coordinators may notice only that the node is unknown.
     let is_unknown_member = error.field.as_deref() == Some(UNKNOWN_MEMBER_FIELD);
     is_outdated_metadata_error(error) || is_untrusted_coordinator(error) || is_unknown_member
 }
@@ -514,7 +512,6 @@ impl HeartbeatSender {
         self,
         mut staged: StagedModelsReceiver,
         deleted_replicas: watch::Receiver<BTreeSet<ReplicaId>>,
-        cluster_metadata: watch::Receiver<Arc<ClusterMetadata>>,
     ) -> Result<()> {
         let mut trigger = self.replicas.subscribe_to_heartbeat_trigger();
         loop {
@@ -524,11 +521,6 @@ impl HeartbeatSender {
                 Duration::from_millis(heartbeat.replicas.len() as u64 / REPLICAS_PER_PAUSE_MS).min(HEARTBEAT_INTERVAL);
             self.send_heartbeat(heartbeat).await;
             self.coordinators.offer_metadata_if_wanted(self.nonce).await;
-            let needs_event_counts =
-                does_training_wait_for_events(&cluster_metadata.borrow(), self.gateway.clock().now_ms());
-            if needs_event_counts {
-                self.report_event_counts().await;
-            }
             tokio::time::sleep(min_pause).await;
             tokio::select! {
                 () = tokio::time::sleep(HEARTBEAT_INTERVAL - min_pause) => {}
@@ -556,11 +548,10 @@ impl HeartbeatSender {
         for (id, types) in self.gateway.undeclared_types() {
             reports.entry(id).or_default().undeclared_types = types;
         }
-        let may_send_estimates = self.gateway.newest_metadata().format() >= AUTOMATIC_EXPIRY_FORMAT;
-        let may_send_time = self.gateway.newest_metadata().format() >= CLUSTER_TIME_FORMAT;
+        let has_blocks = self.gateway.newest_metadata().supports(Feature::EventBlocks);
         Heartbeat {
             node: self.node,
-            now_ms: may_send_time.then(|| self.gateway.clock().now_ms()),
+            now_ms: Some(self.gateway.clock().now_ms()),
             build: Some(self.build.clone()),
             machine: self.machine.clone().filter(|_| self.gateway.newest_metadata().supports(Feature::MachineNames)),
             certificate: self.coordinators.peers.identity().tls().certificate_status(),
@@ -568,16 +559,13 @@ impl HeartbeatSender {
             replicas: self.replicas.replica_reports(),
             deleted_replicas: deleted_replicas.borrow().iter().copied().collect(),
             reached_limits: self.recent_alerts.reached_limits().into_iter().map(str::to_owned).collect(),
-            days_until_disk_full: self.recent_alerts.days_until_disk_full().filter(|_| may_send_estimates),
+            days_until_disk_full: self.recent_alerts.days_until_disk_full(),
             key_uses: self.gateway.unrecorded_key_uses(),
             problems: self.local_problems(),
             splits: self.replicas.split_reports(),
             shard_sizes: self.replicas.shard_sizes(),
-            removed_events: if may_send_estimates {
-                crate::replicas::removed_events::report(&self.replicas)
-            } else {
-                Vec::new()
-            },
+            removed_events: crate::replicas::removed_events::report(&self.replicas),
+            migration_progress: if has_blocks { self.replicas.migration_progress() } else { Vec::new() },
             stored_bytes: crate::replicas::stored_bytes::report(&self.replicas, &self.gateway.newest_metadata()),
             collection_reports: reports,
             serving: Some(ServingReport {
@@ -588,9 +576,6 @@ impl HeartbeatSender {
     }
 
     fn local_problems(&self) -> Vec<HealthProblem> {
-        if self.gateway.newest_metadata().format() < EXTENDED_HEALTH_FORMAT {
-            return Vec::new();
-        }
         let leaders = self.replicas.owning_slots().into_iter().filter(|replica| replica.group.is_leader());
         let led_shards: BTreeSet<ShardId> = leaders.map(|replica| replica.shard_id).collect();
         self.recent_alerts.problems(self.gateway.clock().now_ms(), |shard| led_shards.contains(&shard))
@@ -614,25 +599,4 @@ impl HeartbeatSender {
             Err(error) => tracing::debug!(%error, "could not send a heartbeat"),
         }
     }
-
-    async fn report_event_counts(&self) {
-        let events = self.replicas.event_counts();
-        if events.is_empty() {
-            return;
-        }
-        let request = CoordinatorRequest::ReportEventCounts { node: self.node, events };
-        if let Err(error) = self.coordinators.call(&request, Deadline::after(ATTEMPT_TIMEOUT)).await {
-            tracing::debug!(%error, "could not report event counts");
-        }
-    }
-}
-
-/// Coordinators of format 34 need a separate report of the event counts. Later ones take them from the heartbeats.
-fn does_training_wait_for_events(cluster_metadata: &ClusterMetadata, now_ms: i64) -> bool {
-    if cluster_metadata.format() >= docent_types::model_updates::MODEL_UPDATES_FORMAT {
-        return false;
-    }
-    let mut schedules = cluster_metadata.collections.active().flat_map(|collection| collection.schedules.values());
-    schedules.any(|state| state.schedule.after_events.is_some())
-        || cluster_metadata.collections.active().any(|collection| collection.is_daily_training_due(now_ms))
 }

@@ -52,8 +52,8 @@ impl ServiceState for ActiveUsers {
     }
 
     fn on_events_added(&self, _log_index: u64, effects: &ApplyEffects) {
-        for (user_id, records) in &effects.added_events {
-            self.add_events(user_id, records);
+        for (user_id, block) in &effects.added_events {
+            self.add_events(user_id, block);
         }
     }
 

@@ -11,8 +11,10 @@ use docent_serving::cache::ItemRecordCache;
 use docent_serving::change_tracker::ChangeTracker;
 use docent_serving::item_table::{ItemShardHandle, ItemTable};
 use docent_shard::lifecycle::split::SplitPhase;
+use docent_shard::users::folding::read_fold_state;
 use docent_shard::{ItemShard, StateView, UserShard};
 use docent_store::ShardStore;
+use docent_types::append::FoldState;
 use docent_types::metadata::ReplicaPlacement;
 use docent_types::split::SplitReport;
 use docent_types::{
@@ -141,6 +143,7 @@ pub struct UserReplicaState {
     pub(crate) removed_events: Mutex<Option<RemovedEventEstimate>>,
     /// The users whose merge or erasure has begun and not ended.
     pub(crate) pending_merges: CachedShardRecord<Vec<UserId>>,
+    pub(crate) fold_state: CachedShardRecord<Option<FoldState>>,
 }
 
 /// A value that is polled often, and is read from the store only if the replica has applied an entry since.
@@ -603,6 +606,22 @@ impl LocalReplicas {
             }
         }
         sizes
+    }
+
+    /// Returns the led user shards whose events are not all migrated to blocks, each with the percentage of its slots
+    /// that are. A shard that has never had an event has nothing to migrate.
+    pub(crate) fn migration_progress(&self) -> Vec<(ShardId, u8)> {
+        let mut progress = Vec::new();
+        for (shard, _) in self.event_counts().into_iter().filter(|(_, count)| *count > 0) {
+            let Ok((replica, users)) = self.user_replica(shard) else { continue };
+            let state = users.fold_state.get(&replica, read_fold_state).ok().flatten().unwrap_or_default();
+            if !state.is_migrated {
+                let SlotRange { first, end } = replica.slots;
+                let migrated_count = u32::from(state.next_slot.unwrap_or(first).clamp(first, end) - first);
+                progress.push((shard, (100 * migrated_count / u32::from(end - first)) as u8));
+            }
+        }
+        progress
     }
 
     /// Returns the number of events that each user shard led by this node has ever accepted. A shard that cannot be

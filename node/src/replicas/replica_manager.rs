@@ -562,6 +562,7 @@ impl ReplicaManager {
             services,
             event_count: Default::default(),
             pending_merges: Default::default(),
+            fold_state: Default::default(),
             removed_events: Default::default(),
         }
     }

@@ -4,8 +4,9 @@
 use crate::replicas::local_replica::{ReplicaState, UserReplicaState};
 use crate::replicas::split_state::ReplicaSplitState;
 use bytes::Bytes;
-use docent_raft::{AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateMachine, StateMachineError};
-use docent_shard::layout::event_view::UserCommandView;
+use docent_raft::{
+    AppliedState, CommittedCommand, LogEntryId, SnapshotSource, StateChanges, StateMachine, StateMachineError,
+};
 use docent_shard::users::purge;
 use docent_shard::writes::ingest_count;
 use docent_shard::writes::listed_changes::{may_change_listed_items, may_change_listed_users};
@@ -136,13 +137,13 @@ fn apply_user_command(
     log_index: u64,
     payload: &[u8],
 ) -> StateMachineResult<AppliedCommand> {
-    let command = UserCommandView::decode(payload).map_err(machine_error)?;
-    let is_digest = command == UserCommandView::Owned(UserCommand::Digest);
+    let command: UserCommand = codec::decode("a command of a user shard", payload).map_err(machine_error)?;
+    let is_digest = matches!(command, UserCommand::Digest);
     let restored_records = match &command {
-        UserCommandView::Owned(UserCommand::RestoreDone(end)) => end.record_count,
+        UserCommand::RestoreDone(end) => end.record_count,
         _ => 0,
     };
-    let may_change_list = matches!(&command, UserCommandView::Owned(command) if may_change_listed_users(command));
+    let may_change_list = may_change_listed_users(&command);
     let may_remove_data = purge::may_remove_data(&command);
     let is_expiry = purge::only_expires_data(&command);
     let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
@@ -294,6 +295,11 @@ impl StateMachine for ShardStateMachine {
         self.store.install(&encode_applied_state(&applied), chunks).map_err(store_error)?;
         self.reload_caches(&applied)?;
         self.reload_split_record()
+    }
+
+    fn changes(&self) -> StateChanges {
+        let volume = self.store.commit_volume();
+        StateChanges { written_bytes: volume.written_bytes, replaced_bytes: volume.replaced_bytes }
     }
 
     fn can_sleep(&self) -> bool {

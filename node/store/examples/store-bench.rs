@@ -17,6 +17,7 @@ use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
 use docent_shard::{ItemShard, StateView, Transaction, UserShard};
 use docent_store::{ShardStore, StateStore, StoreOptions};
+use docent_types::append::AppendPolicy;
 use docent_types::command::{ItemCommand, UserCommand};
 use docent_types::event::Event;
 use docent_types::schema::Schema;
@@ -64,19 +65,9 @@ fn read(path: &str) -> Result<Vec<Event>, Box<dyn Error>> {
         let Some(user) = ids.next() else { continue };
         let user_id = UserId::new(user)?;
         for item in ids {
-            events.push(Event {
-                event_id: EventId::new(format!("0f1e2d3c4b5a6978-{}", events.len()))?,
-                user_id: user_id.clone(),
-                item_id: ItemId::new(item)?,
-                event_type: "view".into(),
-                value: None,
-                timestamp_ms: 1_700_000_000_000 + events.len() as i64,
-                session_id: None,
-                recommendation_id: None,
-                position: None,
-                context: BTreeMap::new(),
-                import: None,
-            });
+            let event_id = EventId::new(format!("0f1e2d3c4b5a6978-{}", events.len()))?;
+            let timestamp_ms = 1_700_000_000_000 + events.len() as i64;
+            events.push(Event::new(event_id, user_id.clone(), ItemId::new(item)?, "view".into(), timestamp_ms));
         }
     }
     Ok(events)
@@ -134,7 +125,7 @@ impl Bench {
             }
             for (shard, events) in routed {
                 let shard = self.user_shard(shard)?;
-                let command = UserCommand::Append { events, received_ms: 0 };
+                let command = UserCommand::append(&events, AppendPolicy::Keep);
                 let start = Instant::now();
                 let view = shard.view()?;
                 let mut tx = Transaction::new(&view);

@@ -3,7 +3,7 @@
 //! An exact count costs one more read for each written record, so it is kept only on request, and only in memory.
 
 use docent_shard::layout::key;
-use docent_shard::state::growth::is_charged_to_browsers;
+use docent_shard::state::growth::bytes_charged_to_browsers;
 use docent_shard::{StateView, WriteBatch};
 use docent_types::collection::StoredBytes;
 use docent_types::{Keyspace, Result, SLOTS, SlotRange};
@@ -92,5 +92,5 @@ fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
 }
 
 fn browser_bytes(key: &[u8], value: &[u8]) -> u64 {
-    if is_charged_to_browsers(key, value) { record_bytes(key, value) } else { 0 }
+    bytes_charged_to_browsers(key, value) as u64
 }

@@ -22,7 +22,6 @@ mod part_store;
 mod recovery_check;
 mod scratch_space;
 mod settings;
-mod shard_service;
 mod split;
 mod staging;
 mod stored_metadata;

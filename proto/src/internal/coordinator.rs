@@ -65,8 +65,7 @@ pub enum CoordinatorRequest {
     SetSchedule(TrainingSchedule),
     /// Removes the training schedule with this name.
     RemoveSchedule(String),
-    /// Reports the total number of events accepted by each user shard that a node leads. It is sent while a schedule is
-    /// waiting for events.
+    /// Unused, because heartbeats have these counts. The variant keeps the positions of the later ones.
     ReportEventCounts {
         node: NodeId,
         /// The number of events in each user shard.
@@ -137,7 +136,7 @@ pub enum CoordinatorRequest {
     GetMetadataIndex,
     /// Like `ChangeScenarios`, with a check of the revision.
     EditScenarios(ScenarioEdit),
-    /// Records the report of a connector, or retires it. The sender checks that the cluster has format 35.
+    /// Records the report of a connector, or retires it.
     UpdateConnector(ConnectorUpdate),
     /// Like `Activate`, provided that version `if_live` is live. The sender checks that the cluster has format 36.
     ActivateIfLive {
@@ -270,6 +269,9 @@ pub struct Heartbeat {
     /// The machine on which the member runs, if it knows that.
     #[serde(with = "FieldSince36::<20>")]
     pub machine: Option<String>,
+    /// The shards in `shard_sizes` whose events are being migrated to blocks, each with the percentage that is done.
+    #[serde(with = "FieldSince36::<21>")]
+    pub migration_progress: Vec<(ShardId, u8)>,
 }
 
 /// What the coordinators need from a node to plan the serving groups.
@@ -412,7 +414,7 @@ pub enum CoordinatorResponse {
     },
     /// Reply to `RenewCertificates`, with the certificates as in `Joined`.
     Certificates(Vec<IssuedCertificates>),
-    /// Reply to `Heartbeat`, `ReportJob`, `ReportEventCounts` and changes of schedules and studies. Holds the log index
+    /// Reply to `Heartbeat`, `ReportJob` and changes of schedules and studies. Holds the log index
     /// of the cluster metadata, so that a watcher can tell when it lags.
     MetadataIndex(u64),
     /// Reply to `StartTraining` and `CancelJob`.
@@ -439,7 +441,6 @@ pub enum CoordinatorResponse {
         /// The confirmed time.
         now_ms: i64,
         schema_revision: u64,
-        /// It is `None` before format 35, when the nodes' clocks have no part in `now_ms`.
         #[serde(with = "FieldSince35::<3>")]
         latest_ms: Option<i64>,
     },

@@ -8,10 +8,9 @@ use super::fingerprints::Fingerprints;
 use super::products::{ProductBucket, ProductGrouping, TrainingItemPosition, TrainingVariants};
 use super::query::EncodedQuery;
 use super::reasons::{MeasureReasonsRequest, MeasuredReasons};
-use bytes::Bytes;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId};
-use docent_types::codec::{self, FieldSince34, FieldSince35, FieldSince36};
+use docent_types::codec::{FieldSince34, FieldSince35, FieldSince36};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::context::RequestContext;
 use docent_types::event::Event;
@@ -238,7 +237,7 @@ pub enum ShardRequest {
     SampleTraffic { shard: ShardId, request: CountRequest },
     /// Reads what lists have earned, at the leader of a user shard. Since format 34.
     ReadResults { shard: ShardId, query: ResultsQuery },
-    /// Finds the event that hides an item from a user; leader only. It needs [`HIDING_EVENT_FORMAT`].
+    /// Finds the event that hides an item from a user; leader only. Since format 35.
     FindHidingEvent { shard: ShardId, user_id: UserId, item_id: ItemId },
     /// Finds the hints at or near these keys, whose slots the shard owns; leader only. Since format 35.
     SearchOrders { shard: ShardId, keys: Vec<OrderKey> },
@@ -246,31 +245,8 @@ pub enum ShardRequest {
     ReadOrders { shard: ShardId, reads: Vec<OrderRead> },
     /// Samples a virtual worker's orders in the snapshot of one attempt; the node that pinned them. Since format 35.
     SampleTrainingOrders { job: u64, epoch: u64, virtual_worker: u16 },
-}
-
-/// The first format that has [`ShardRequest::FindHidingEvent`].
-pub const HIDING_EVENT_FORMAT: u8 = 35;
-/// The first format in which requests carry a user's pending events.
-pub const PENDING_EVENTS_FORMAT: u8 = 35;
-
-impl ShardRequest {
-    /// Extracts the encoded command from an encoded [`ShardRequest::WriteUsers`], so that the leader can append it to
-    /// the log. A packed command, such as any batch of events, is not encoded again.
-    ///
-    /// # Errors
-    /// `Corrupt` if `body` is too short.
-    // Inlined, so that only the node compiles the decoding of requests.
-    #[inline]
-    pub fn user_command(body: &[u8]) -> Result<Bytes, Error> {
-        if codec::format_of(body) != codec::BASE_FORMAT {
-            return match codec::decode("a write to a user shard", body)? {
-                ShardRequest::WriteUsers { command, .. } => Ok(codec::encode(&command)),
-                _ => Err(Error::new(docent_types::ErrorKind::Corrupt, "the request is not a write to a user shard")),
-            };
-        }
-        // The command follows the variant's number and the shard.
-        codec::encoded_tail::<(u32, ShardId)>("a write to a user shard", body)
-    }
+    /// Like `GetUser`, but leaves the number of events at zero. It needs `Feature::UserProfileReads`.
+    GetUserProfile { shard: ShardId, user_id: UserId },
 }
 
 /// A request for one shard's part of a page of a listing.
@@ -497,7 +473,7 @@ pub enum ShardResponse {
         /// metadata does not list them yet.
         holders: Vec<NodeId>,
     },
-    /// Reply to `GetUser`.
+    /// Reply to `GetUser` and `GetUserProfile`.
     User(Option<User>),
     /// Reply to `UserEvents`, with the last event's id if more events follow.
     UserEvents(Vec<Event>, Option<EventId>),
@@ -816,6 +792,8 @@ pub enum ExportKind {
     DeletedItems,
     /// The blocks of a user shard or the take-downs of an item shard, for the erasure list. Since format 36.
     Exclusions,
+    /// All events of a user shard, in encoded blocks. Since format 36.
+    EventBlocks,
 }
 
 /// A page of an export, at most 1 MiB of payload.
@@ -847,6 +825,8 @@ pub enum ExportPage {
     StoreRows(Vec<StoreRow>),
     OrderHints(OrderHintPage),
     DeletedItems(Vec<DeletedItem>),
+    /// Blocks of events, grouped by user. See [`docent_types::event_block`].
+    EventBlocks(Vec<(UserId, docent_types::append::BlockBytes)>),
 }
 
 /// A basket or an anonymous session, to be folded into a query for a model version.
@@ -888,22 +868,4 @@ pub struct FoldInResponse {
 /// Returns the error for a response whose type does not match the request.
 pub fn unexpected_shard_response(shard: ShardId) -> Error {
     Error::new(ErrorKind::Internal, format!("shard {shard} sent an unexpected response"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use docent_types::Keyspace;
-
-    #[test]
-    fn a_command_extracted_from_its_request_equals_its_own_encoding() {
-        let user_id = UserId::new("ada").unwrap();
-        let command = UserCommand::SetConsent { user_id, consent: Consent::default(), changed_ms: None };
-        let request = ShardRequest::WriteUsers {
-            shard: ShardId::in_default_collection(Keyspace::Users, 300),
-            command: command.clone(),
-        };
-        assert_eq!(ShardRequest::user_command(&codec::encode(&request)), Ok(codec::encode(&command)));
-        assert_eq!(ShardRequest::user_command(&codec::encode_numbered(&request)), Ok(codec::encode(&command)));
-    }
 }

@@ -138,7 +138,7 @@ fn print_status(state: &v1::Cluster, connectors: &[ConnectorStatus]) {
     for ConnectorStatus { import, source, lag_seconds } in connectors {
         output::print_line(format!("follows  {}, lag {lag_seconds} s (import {import})", output::single_line(source)));
     }
-    output::print_line(format!("format   {}", state.format));
+    output::print_line(format!("format   {}", super::upgrade::describe_format(state)));
     output::print_line(format!("source   node {}, at metadata index {}\n", state.node, state.metadata_index));
     print_members(state);
     print_shards(state);

@@ -41,7 +41,7 @@ pub async fn run(flags: &GlobalFlags, command: &UpgradeCommand) -> Result<()> {
     Ok(())
 }
 
-/// Describes a member's binary in a few words, such as `0.1.0 (0123456789ab, format 33)`.
+/// Describes a member's binary in a few words, such as `1.2.0 (0123456789ab, format 40)`.
 pub fn describe_build(member: &v1::Member) -> String {
     match &member.build {
         Some(build) => format!("{} ({}, format {})", build.version, build.commit, build.format),
@@ -49,8 +49,16 @@ pub fn describe_build(member: &v1::Member) -> String {
     }
 }
 
+/// Describes the cluster's format, with the progress of a migration to it.
+pub fn describe_format(state: &v1::Cluster) -> String {
+    match state.event_migration_percent {
+        Some(percent) => format!("{}; migrating the stored events, {percent} % done", state.format),
+        None => state.format.to_string(),
+    }
+}
+
 fn print_upgrade_status(state: &v1::Cluster) {
-    output::print_line(format!("the cluster writes format {}", state.format));
+    output::print_line(format!("the cluster writes format {}", describe_format(state)));
     let coordinators = state.coordinators.iter().map(|member| member_row("coordinator", member));
     let nodes = state.nodes.iter().map(|member| member_row("node", member));
     output::print_table(&["member", "state", "version"], &[], coordinators.chain(nodes));

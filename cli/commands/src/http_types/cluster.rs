@@ -32,6 +32,7 @@ pub fn cluster(cluster: &v1::Cluster) -> Result<ClusterStatus<'_>> {
         replication: narrow(cluster.replication)?,
         metadata_index: cluster.metadata_index,
         format: cluster.format,
+        event_migration_percent: cluster.event_migration_percent,
         purge: None,
         backups: None,
         coordinators: convert_all(&cluster.coordinators, member)?,

@@ -86,6 +86,7 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_event_expiry_errors_total", Counter, "Failed attempts to delete expired events, which are retried."),
     ("docent_events_evicted_total", Counter, "Events from browsers that replicas deleted to keep a user in quota."),
     ("docent_events_expired_total", Counter, "Stored events deleted at the end of their retention period."),
+    ("docent_events_folded_total", Counter, "Events, or lists of impressions, that this node has folded into blocks."),
     ("docent_events_total", Counter, "Events received, by outcome."),
     ("docent_experiment_enrollments_total", Counter, "Writes that enroll a user in an experiment, by outcome."),
     ("docent_experiment_per_user", Gauge, "Clicks, purchases or revenue per user of an arm, in the whole cluster."),

@@ -38,13 +38,15 @@ pub struct ClusterStatus {
     /// The request's collection.
     pub collection: Arc<CollectionState>,
     /// What replaces that collection's live model.
-    pub model_updates: Option<ModelUpdateMode>,
+    pub model_updates: ModelUpdateMode,
     /// Why model updates are paused, or what the next one waits for.
     pub model_updates_reason: Option<String>,
     /// The shards of the collections that the request covers.
     pub shards: Vec<ShardPlacement>,
     pub purge: Option<PurgeStatus>,
     pub backups: Option<BackupStatus>,
+    /// How much of those shards' events has been migrated to blocks, unless all are.
+    pub event_migration_percent: Option<u32>,
     /// The responding node.
     pub node_id: NodeId,
     /// The shard leaders that the node knows.
@@ -67,6 +69,17 @@ impl ClusterStatus {
         let collections = &self.cluster_metadata.collections;
         collections.get(id).filter(|_| !collections.has_only_default()).map(|collection| collection.name.to_string())
     }
+}
+
+/// Returns the mean progress of the user shards, or `None` if none of them is in `progress`.
+fn migrated_percent(shards: &[ShardPlacement], progress: &BTreeMap<ShardId, u8>) -> Option<u32> {
+    let user_shards = shards.iter().filter(|shard| shard.id.keyspace == docent_types::Keyspace::Users);
+    let percentages = Vec::from_iter(user_shards.map(|shard| progress.get(&shard.id).copied()));
+    if percentages.iter().all(Option::is_none) {
+        return None;
+    }
+    let sum: u32 = percentages.iter().map(|percent| percent.map_or(100, u32::from)).sum();
+    Some(sum / percentages.len() as u32)
 }
 
 /// A model version with its evaluation against the live version.
@@ -125,7 +138,7 @@ impl<'a> ClusterHandlers<'a> {
         if !reports_outage && cluster_metadata.index != index_before_report {
             health = self.fetch_health_report().await;
         }
-        let HealthReport { mut problems, seconds_since_last_seen, split_progress } = health;
+        let HealthReport { mut problems, seconds_since_last_seen, split_progress, migration_progress } = health;
         for collection in cluster_metadata.collections.active() {
             if let Ok(gateway) = self.gateway.in_collection(collection.id) {
                 problems.extend_from_slice(&gateway.list_problems().lock());
@@ -153,8 +166,9 @@ impl<'a> ClusterHandlers<'a> {
         ClusterStatus {
             replica_counts,
             collection,
-            model_updates: updates.as_ref().map(|updates| updates.mode),
-            model_updates_reason: updates.and_then(|updates| updates.reason),
+            model_updates: updates.mode,
+            model_updates_reason: updates.reason,
+            event_migration_percent: migrated_percent(&shards, &migration_progress),
             shards,
             purge: purge_status(self.gateway),
             backups: BackupStatus::from_metadata(&cluster_metadata).filter(|_| has_cluster_key),

@@ -8,6 +8,7 @@ use docent_feedback::popularity_counts::UserSignals;
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
 use docent_shard::{InMemoryView, Transaction, UserShard};
+use docent_types::append::AppendPolicy;
 use docent_types::click_model::{ClickFeature, ClickPrediction, ClickVector};
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
@@ -249,23 +250,16 @@ fn count_stored_events(item: u32, event_types: &[&str]) -> UserExposureCounts {
     let user_id = UserId::new("ann").unwrap();
     let earlier_views = (100..110).map(|viewed| (viewed, "view", 0));
     let of_today = event_types.iter().map(|event_type| (item, *event_type, TODAY));
-    let events = earlier_views.chain(of_today).map(|(item, event_type, day)| Event {
-        event_id: EventId::new(format!("{item}-{event_type}")).unwrap(),
-        user_id: user_id.clone(),
-        item_id: ItemId::new(item.to_string()).unwrap(),
-        event_type: event_type.into(),
-        value: None,
-        timestamp_ms: i64::from(day) * DAY_MS,
-        session_id: None,
-        recommendation_id: None,
-        position: Some(1),
-        context: BTreeMap::new(),
-        import: None,
+    let events = earlier_views.chain(of_today).map(|(item, event_type, day)| {
+        let event_id = EventId::new(format!("{item}-{event_type}")).unwrap();
+        let item_id = ItemId::new(item.to_string()).unwrap();
+        let event = Event::new(event_id, user_id.clone(), item_id, event_type.into(), i64::from(day) * DAY_MS);
+        Event { position: Some(1), ..event }
     });
     let shard = UserShard::new(SlotHasher::new(&[1; 16]));
     let empty = InMemoryView::default();
     let mut tx = Transaction::new(&empty);
-    shard.apply(&mut tx, 1, UserCommand::Append { events: events.collect(), received_ms: 0 }).unwrap();
+    shard.apply(&mut tx, 1, UserCommand::append(&Vec::from_iter(events), AppendPolicy::Keep)).unwrap();
 
     let schema = Default::default();
     let activity = UserActivity::read_all(&shard, &tx, &user_id, &schema).unwrap();

@@ -9,6 +9,7 @@ use docent_feedback::popularity_counts::{decode_segments, encode_segment, period
 use docent_placement::SlotHasher;
 use docent_shard::state::view::ScanVisitor;
 use docent_shard::{InMemoryView, Transaction, UserShard};
+use docent_types::append::AppendPolicy;
 use docent_types::command::{EventSelector, UserCommand};
 use docent_types::event::Event;
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
@@ -29,19 +30,7 @@ fn item(number: u64) -> ItemId {
 }
 
 fn event(id: u64, user_id: UserId, item_id: ItemId, event_type: &str, timestamp_ms: i64) -> Event {
-    Event {
-        event_id: EventId::new(format!("e{id}")).unwrap(),
-        user_id,
-        item_id,
-        event_type: event_type.into(),
-        value: None,
-        timestamp_ms,
-        session_id: None,
-        recommendation_id: None,
-        position: None,
-        context: BTreeMap::new(),
-        import: None,
-    }
+    Event::new(EventId::new(format!("e{id}")).unwrap(), user_id, item_id, event_type.into(), timestamp_ms)
 }
 
 struct TestShard {
@@ -87,8 +76,8 @@ impl TestShard {
         self.view.commit(batch);
         self.changes.record(self.log_index, []);
         if effects.has_only_added_events {
-            for (user_id, records) in &effects.added_events {
-                self.active_users.add_events(user_id, records);
+            for (user_id, block) in &effects.added_events {
+                self.active_users.add_events(user_id, block);
             }
             self.popularity.record_added_events(self.log_index, &effects.users_changed);
         } else {
@@ -99,8 +88,7 @@ impl TestShard {
     }
 
     fn append(&mut self, events: impl IntoIterator<Item = Event>) {
-        let events = events.into_iter().collect();
-        self.apply(UserCommand::Append { events, received_ms: self.now_ms });
+        self.apply(UserCommand::append(&Vec::from_iter(events), AppendPolicy::Keep));
     }
 
     fn like(&mut self, user_id: UserId) {

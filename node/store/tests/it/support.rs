@@ -6,11 +6,11 @@ use docent_runtime::disk::MemDisk;
 use docent_shard::state::conformance::contents;
 use docent_shard::{Transaction, UserShard, WriteBatch};
 use docent_store::{ShardStore, StateStore, StoreOptions};
+use docent_types::append::AppendPolicy;
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
 use docent_types::user::Consent;
 use docent_types::{EventId, ItemId, Keyspace, ShardId, UserId};
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -61,18 +61,10 @@ pub(crate) fn batch(records: &[(&[u8], &[u8])]) -> WriteBatch {
 /// A log of appends, opt-outs and erasures.
 pub(crate) fn sample_log(commands: u64) -> Vec<UserCommand> {
     let user_id = |i: u64| UserId::new(format!("u{}", i % 7)).unwrap();
-    let event = |i: u64, j: u64| Event {
-        event_id: EventId::new(format!("e{}", (i * 31 + j * 7) % 300)).unwrap(),
-        user_id: user_id(i + j),
-        item_id: ItemId::new(format!("i{}", (i * j) % 40)).unwrap(),
-        event_type: "view".into(),
-        value: None,
-        timestamp_ms: i as i64,
-        session_id: None,
-        recommendation_id: None,
-        position: None,
-        context: BTreeMap::new(),
-        import: None,
+    let event = |i: u64, j: u64| {
+        let event_id = EventId::new(format!("e{}", (i * 31 + j * 7) % 300)).unwrap();
+        let item_id = ItemId::new(format!("i{}", (i * j) % 40)).unwrap();
+        Event::new(event_id, user_id(i + j), item_id, "view".into(), i as i64)
     };
     let command = |i: u64| match i % 9 {
         7 => UserCommand::DeleteUser { user_id: user_id(i), erased_ms: i as i64, max_valid_time_ms: None },
@@ -80,7 +72,7 @@ pub(crate) fn sample_log(commands: u64) -> Vec<UserCommand> {
             let consent = Consent { collect: i.is_multiple_of(2), ..Consent::default() };
             UserCommand::SetConsent { user_id: user_id(i), consent, changed_ms: None }
         }
-        _ => UserCommand::Append { events: (0..20).map(|j| event(i, j)).collect(), received_ms: 0 },
+        _ => UserCommand::append(&Vec::from_iter((0..20).map(|j| event(i, j))), AppendPolicy::Keep),
     };
     (1..=commands).map(command).collect()
 }

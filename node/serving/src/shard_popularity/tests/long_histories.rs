@@ -81,7 +81,7 @@ impl TestShard {
             }
             HistoryStep::Rate(stars) => {
                 let rating = Event { value: Some(stars.into()), ..event(999, user(0), item(1), "rating", self.now_ms) };
-                self.apply(UserCommand::ReplaceEvents { events: vec![rating] });
+                self.apply(UserCommand::append(&[rating], AppendPolicy::Replace));
             }
             HistoryStep::DeleteItem(number) => self.apply(UserCommand::DeleteEvents {
                 reason: None,

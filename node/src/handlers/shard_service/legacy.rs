@@ -1,10 +1,8 @@
-//! Handles the appends that a busy gateway sends in one call.
+//! Handles the request that only gateways of 0.3.0 send: several appends in one call.
 
-use super::{AppendRequest, ShardService};
-use docent_proto::internal::shard::{MAX_BATCHED_APPENDS, ShardResponse};
+use super::ShardService;
+use docent_proto::internal::shard::{MAX_BATCHED_APPENDS, ShardRequest, ShardResponse};
 use docent_runtime::Deadline;
-use docent_shard::layout::event_view::UserCommandView;
-use docent_shard::layout::record::try_decode;
 use docent_types::command::UserOutcome;
 use docent_types::{Error, ErrorKind, LogPosition, Result};
 use futures::future::join_all;
@@ -25,10 +23,10 @@ impl ShardService {
     }
 
     async fn append_from_batch(&self, body: &[u8], deadline: Deadline) -> Result<(LogPosition, UserOutcome)> {
-        let Some(AppendRequest::WriteUsers { shard, command }) = try_decode(body) else {
+        let ShardRequest::WriteUsers { shard, command } = ShardRequest::decode(body)? else {
             return Err(Error::new(ErrorKind::Invalid, "a request in a batch is not a valid append of events"));
         };
-        match self.write_users(shard, UserCommandView::Append(command), body, deadline).await? {
+        match self.write_users(shard, command, deadline).await? {
             ShardResponse::WroteUsers { position, outcome } => Ok((position, outcome)),
             _ => Err(Error::new(ErrorKind::Unknown, format!("a write to shard {shard} has no outcome"))),
         }

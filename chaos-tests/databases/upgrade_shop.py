@@ -257,6 +257,7 @@ def upgrade(shop: Shop, connector: Connector, old_binary: Path, new_binary: Path
     connector.wait_for_two()
     assert cluster.call("GET", "/v1/cluster")["format"] == old_format + 1
     assert shop.compact_call_count >= 100
+    wait_until("the events are migrated", lambda: "event_migration_percent" not in cluster.call("GET", "/v1/cluster"))
     shop.assert_exact("finalized")
 
     connector.restart("--reconcile")

@@ -30,6 +30,8 @@ const MIN_OBSERVATION_COUNTS: &[(ObservationKind, u64)] = &[
     (ObservationKind::MembershipChanges, 1),
     (ObservationKind::Moves, 3),
     (ObservationKind::Splits, 3),
+    (ObservationKind::Folds, 24),
+    (ObservationKind::Migrations, 2),
     (ObservationKind::Truncations, 3),
     (ObservationKind::LostUnsyncedWrites, 5),
     (ObservationKind::TornWrites, 2),

@@ -17,11 +17,13 @@ use docent_checker::target::{ClusterRoles, MemberRole};
 use docent_checker::{GroupName, MemberName};
 use docent_runtime::Platform;
 use docent_runtime::disk::{CrashKind, DiskSnapshot};
+use docent_types::codec::{FORMAT_VERSION, MIN_PEER_FORMAT};
 use docent_types::collection::CollectionId;
 use docent_types::{Keyspace, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The simulation's time step. Messages arrive and faults are injected at multiples of it.
@@ -155,6 +157,9 @@ impl SimCluster {
         let mut hosts = BTreeMap::new();
         for (member, ip) in &addresses {
             let handle = MemberHandle::new(*member, *ip);
+            if topology.has_upgrade && member.role == MemberKind::Coordinator {
+                handle.reported_format.store(MIN_PEER_FORMAT, Ordering::Relaxed);
+            }
             match member.role {
                 MemberKind::Coordinator => {
                     let settings =
@@ -236,6 +241,10 @@ impl SimCluster {
         }
         let captured = self.log.take();
         self.count(ObservationKind::Truncations, captured.truncations);
+        self.count(ObservationKind::Folds, captured.folds);
+        if self.topology.has_upgrade {
+            self.count(ObservationKind::Migrations, captured.first_folds);
+        }
         for entry in captured.applied {
             let Ok(member) = entry.host.parse() else { continue };
             let group = group_name(entry.group);
@@ -394,6 +403,15 @@ impl SimCluster {
         host.process_state = ProcessState::Down;
         host.restart_at = None;
         self.sim.crash(member.to_string());
+    }
+
+    /// Restarts the coordinators, which then report the current format, so that an upgrade can be finalized.
+    pub(crate) fn upgrade_coordinators(&mut self) {
+        for member in (1..=self.topology.coordinators).map(MemberName::coordinator) {
+            self.hosts[&member].handle.reported_format.store(FORMAT_VERSION, Ordering::Relaxed);
+            self.kill_if_running(member);
+            self.start(member);
+        }
     }
 
     /// Starts a member that is down.

@@ -19,6 +19,9 @@ pub const APPLIED_TARGET: &str = "docent_raft::applied";
 /// The `tracing` target of events that report the truncation of entries that conflict with a later leader's log.
 pub const TRUNCATED_TARGET: &str = "docent_raft::truncated";
 
+/// The `tracing` target of the event that reports the end of a pass that has folded events.
+const FOLDED_TARGET: &str = "docent_node::housekeeping::event_folding";
+
 thread_local! {
     /// The hosts whose spans are entered, innermost last.
     static HOSTS: RefCell<Vec<Arc<str>>> = const { RefCell::new(Vec::new()) };
@@ -69,6 +72,9 @@ pub struct LogOutput {
     pub applied: Vec<AppliedEntry>,
     /// Number of Raft log truncations.
     pub truncations: u64,
+    /// Number of passes that have folded events, and of those among them that were their shard's first.
+    pub folds: u64,
+    pub first_folds: u64,
 }
 
 impl LogCapture {
@@ -164,7 +170,7 @@ impl Subscriber for LogSubscriber {
             return is_host_span(metadata);
         }
         let max_level = self.verbose.unwrap_or(Level::WARN).max(Level::WARN);
-        [APPLIED_TARGET, TRUNCATED_TARGET].contains(&metadata.target())
+        [APPLIED_TARGET, TRUNCATED_TARGET, FOLDED_TARGET].contains(&metadata.target())
             || (metadata.target().starts_with("docent") && *metadata.level() <= max_level)
     }
 
@@ -202,6 +208,12 @@ impl Subscriber for LogSubscriber {
             self.trace.record(now, "truncated", format_args!("{host}{}", fields.other_fields));
             self.log.shared.lock().truncations += 1;
             return;
+        }
+        if event.metadata().target() == FOLDED_TARGET && number("record_count") > 0 {
+            self.trace.record(now, "folded", format_args!("{host}{}", fields.other_fields));
+            let mut output = self.log.shared.lock();
+            output.folds += 1;
+            output.first_folds += u64::from(fields.other_fields.contains("is_migration=true"));
         }
         let level = *event.metadata().level();
         let target = event.metadata().target();

@@ -16,8 +16,10 @@ use docent_runtime::threads::BlockingExecutor;
 use docent_runtime::{Clock, Supervisor};
 use docent_transport::ApiServer;
 use docent_types::NodeId;
+use docent_types::codec::FORMAT_VERSION;
 use docent_types::collection::CollectionId;
 use docent_types::metadata::ClusterMetadata;
+use docent_types::upgrade::BuildInfo;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -25,7 +27,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The start of the simulated wall clock, 2026-01-01T00:00:00Z. The shim's frozen clock shows the same time.
@@ -67,6 +69,8 @@ pub struct MemberHandle {
     pub clock_offset_ms: Arc<AtomicI64>,
     /// The extra latency of each sync, in milliseconds.
     pub slow_sync_ms: Arc<AtomicU64>,
+    /// The format that the next process reports as its own. A new cluster gets that of its first coordinator.
+    pub reported_format: Arc<AtomicU8>,
     shared: Arc<Mutex<MemberHandleState>>,
 }
 
@@ -124,6 +128,7 @@ impl MemberHandle {
             disk: MemDisk::new(),
             clock_offset_ms: Arc::default(),
             slow_sync_ms: Arc::default(),
+            reported_format: Arc::new(AtomicU8::new(FORMAT_VERSION)),
             shared: Arc::default(),
         }
     }
@@ -188,7 +193,10 @@ impl MemberHandle {
         let slowdown_factor =
             *SimRng::for_purpose(seed, &format!("disk of {}", self.member)).pick(DISK_SLOWDOWN_FACTORS);
         Platform {
-            build: docent_types::upgrade::BuildInfo::with_commit("simulated"),
+            build: BuildInfo {
+                format: self.reported_format.load(Ordering::Relaxed),
+                ..BuildInfo::with_commit("simulated")
+            },
             machine: Some(self.ip.to_string()),
             clock: Arc::new(SimClock { offset_ms: self.clock_offset_ms.clone(), last: Mutex::default() }),
             disk: Arc::new(self.disk.process_handle()),

@@ -25,6 +25,7 @@ use docent_checker::history::{
 use docent_checker::schedule::Nemesis;
 use docent_checker::target::{ClusterRoles, FaultTarget};
 use docent_checker::{FaultSchedule, History, MemberName};
+use docent_types::codec::FORMAT_VERSION;
 use docent_types::collection::CollectionId;
 use serde_json::json;
 use std::cell::{Cell, RefCell};
@@ -50,6 +51,9 @@ const AUDIT_TIMEOUT: Duration = Duration::from_secs(40);
 const QUIESCENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for which the cluster must have no pending work to count as quiescent.
 const QUIET_PERIOD: Duration = Duration::from_millis(1_500);
+
+/// The interval between attempts to finalize an upgrade, which fail while a member is down.
+const FINALIZE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The sampling interval for roles. Unchanged roles are still recorded every `ROLES_RECORD_INTERVAL`.
 const ROLES_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -290,6 +294,15 @@ impl SimRun {
                 operator.ready_count()
             )));
         }
+        if self.cluster.topology.has_upgrade {
+            self.cluster.upgrade_coordinators();
+            let can_finalize = |cluster: &SimCluster| {
+                cluster.moves.cluster_metadata().finalization_obstacles(FORMAT_VERSION).is_empty()
+            };
+            if !self.tick_until(BOOTSTRAP_TIMEOUT, can_finalize)? {
+                return Ok(Some("not every member reports the new format".to_owned()));
+            }
+        }
         let has_collections = self.cluster.topology.has_collections;
         if has_collections && let Some(reason) = self.create_collections()? {
             return Ok(Some(format!("the collections cannot be created: {reason}")));
@@ -321,6 +334,7 @@ impl SimRun {
         let has_disaster = self.cluster.topology.has_disaster;
         let converge_duration = if has_disaster { DISASTER_CONVERGE_DURATION } else { CONVERGE_DURATION };
         self.tick_until(converge_duration, |_| false)?;
+        self.finalize_upgrade();
         self.should_stop.set(true);
         let running_clients = self.running_clients.clone();
         if !self.tick_until(AUDIT_TIMEOUT, |_| running_clients.get() == 0)? {
@@ -478,11 +492,16 @@ impl SimRun {
         // Every other seed starts a purge, at a point in the faults that varies with the seed.
         let purge_eighths = (schedule.seed / 2 % 6 + 1) as u32;
         let mut purge_at = schedule.seed.is_multiple_of(2).then_some(started + length * purge_eighths / 8);
+        let mut finalize_at = started + length * (schedule.seed % 4) as u32 / 8;
         while self.cluster.now() < started + length {
             self.tick()?;
             let now = self.cluster.now();
             if purge_at.take_if(|purge_at| *purge_at <= now).is_some() {
                 self.operator.submit(OperatorRequest::new("/v1/purges", json!({})));
+            }
+            if now >= finalize_at {
+                self.finalize_upgrade();
+                finalize_at = now + FINALIZE_INTERVAL;
             }
             let actions = nemesis.advance(&mut self.cluster, (now - started).as_millis() as u64);
             self.record_nemesis_actions(actions);
@@ -490,6 +509,13 @@ impl SimRun {
         let unfired_actions = nemesis.finish();
         self.record_nemesis_actions(unfired_actions);
         Ok(())
+    }
+
+    /// Asks to finalize the upgrade, unless that has been done. The migration of the events follows it.
+    fn finalize_upgrade(&self) {
+        if self.cluster.topology.has_upgrade && self.cluster.moves.cluster_metadata().format() < FORMAT_VERSION {
+            self.operator.submit(OperatorRequest::new("/v1/upgrade:finalize", json!({})));
+        }
     }
 
     fn record_nemesis_actions(&mut self, actions: Vec<docent_checker::schedule::NemesisAction>) {

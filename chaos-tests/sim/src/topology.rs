@@ -54,6 +54,8 @@ pub struct SimTopology {
     pub long_attribute_count: usize,
     /// Whether the run recovers the coordinators. It then has a client that changes the cluster metadata.
     pub has_disaster: bool,
+    /// Whether the cluster begins in the previous format, and its upgrade is finalized during the faults.
+    pub has_upgrade: bool,
     /// Whether the run has [several collections](docent_checker::collections).
     pub has_collections: bool,
     /// Whether a client takes an item down during each pause of a node.
@@ -81,6 +83,7 @@ impl Default for SimTopology {
             slow_link: None,
             long_attribute_count: 0,
             has_disaster: false,
+            has_upgrade: false,
             has_collections: false,
             has_pause_client: false,
             has_serving_replicas: true,
@@ -100,6 +103,9 @@ impl SimTopology {
         let coordinators = *rng.pick(&[3, 3, 3, 1]);
         let has_serving_replicas = SimRng::for_purpose(seed, "serving replicas").below(3) > 0;
         let mut base = SimTopology { nodes, coordinators, has_serving_replicas, ..SimTopology::default() };
+        // A recovery may replace the coordinators with copies from before the upgrade.
+        base.has_upgrade = !matches!(theme, FaultTheme::Disasters | FaultTheme::EmptyCoordinators)
+            && SimRng::for_purpose(seed, "upgrade").below(4) == 0;
         if has_collections(seed) {
             base.has_collections = true;
             // The cluster's load stays the same, so that the slow link still carries it.
@@ -355,6 +361,7 @@ pub fn node_settings(
         "token_file": credentials.token_path(member),
         "disk_reserve_bytes": 64 << 10,
         "verify_interval_s": 0,
+        "fold_interval_s": 2,
         "gateway": { "tls": false },
         "journal": { "segment_bytes_max": 128 << 10, "cache_bytes_max": 1 << 20 },
         "serving": { "engine": "exact", "user_cache_bytes": 1 << 20, "item_cache_bytes": 1 << 20 },

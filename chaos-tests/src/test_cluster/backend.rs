@@ -96,6 +96,7 @@ impl LocalBackend {
             item_shards: requirements.item_shards.into(),
             zones: requirements.zones.clone(),
             is_secure: true,
+            node_settings: "fold_interval_s = 3\n".to_owned(),
             // Frequent purges make them coincide with the faults and with the workload's erasures.
             has_node_names: true,
             coordinator_settings: format!(

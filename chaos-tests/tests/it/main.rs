@@ -41,6 +41,7 @@ mod fatigue;
 mod feedback;
 mod filter_references;
 mod first_model;
+mod folding;
 mod formulas;
 mod freshness;
 mod goals;

@@ -1,10 +1,11 @@
 //! Tests that the data directories and a backup of each release serve what they served then.
 //! `chaos-tests/fixtures` has them.
 
+use crate::folding::{export_events, folded_count, wait_until_migrated};
 use crate::support::{eventually, must};
 use docent_chaos::disk_faults::files_with_suffix;
 use docent_chaos::test_cluster::{MemberProcess, TestCluster, TestClusterOptions};
-use docent_types::codec::FORMAT_VERSION;
+use docent_types::codec::{FORMAT_VERSION, MIN_PEER_FORMAT};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -111,6 +112,8 @@ fn assert_data_directories_serve_the_same(release: &str) {
     unpack(&fixtures, "node", cluster.dir());
     cluster.members().try_for_each(MemberProcess::start).unwrap();
     cluster.wait_ready(WAIT_TIMEOUT).unwrap();
+    // A node serves only once an older format has been raised, and only an operator raises it further.
+    assert_eq!(must(cluster.client(0).get("/v1/cluster"))["format"], MIN_PEER_FORMAT);
     assert_serves_as_recorded(&cluster, &fixtures, "upgraded");
 
     let snapshot_dir = cluster.nodes[0].data_dir.join("snapshots");
@@ -121,11 +124,18 @@ fn assert_data_directories_serve_the_same(release: &str) {
         let status = must(cluster.client(0).get("/v1/cluster"));
         ["coordinators", "nodes"].into_iter().all(|role| status[role][0]["build"]["format"] == FORMAT_VERSION)
     });
+    let exported = export_events(&cluster);
     cluster.run_cli(&["upgrade", "finalize"]).unwrap();
     assert_eq!(must(cluster.client(0).get("/v1/cluster"))["format"], FORMAT_VERSION);
 
+    // The shards take turns, so the first folded events are followed by further steps.
+    eventually("the migration has begun", || folded_count(&cluster) > 0.0);
     cluster.kill_all_and_restart().unwrap();
     assert_serves_as_recorded(&cluster, &fixtures, "restarted");
+
+    wait_until_migrated(&cluster);
+    assert_eq!(export_events(&cluster), exported);
+    assert_serves_as_recorded(&cluster, &fixtures, "migrated");
 }
 
 /// `backups` has the folder of each collection's backup.
@@ -139,6 +149,10 @@ fn assert_backups_serve_the_same(release: &str, backups: &[&str]) {
     }
     assert_same_lists(&cluster, &fixtures.join("lists.jsonl"), "restored");
     assert_same_responses(&cluster, &fixtures.join("records.jsonl"), "restored");
+
+    wait_until_migrated(&cluster);
+    assert_same_lists(&cluster, &fixtures.join("lists.jsonl"), "migrated");
+    assert_same_responses(&cluster, &fixtures.join("records.jsonl"), "migrated");
 }
 
 #[test]

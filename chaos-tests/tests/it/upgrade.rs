@@ -3,6 +3,7 @@
 
 use crate::backup::digests;
 use crate::collections::create_collection;
+use crate::folding::{export_events, folded_count, wait_until_migrated};
 use crate::support::{eventually, must};
 use docent_chaos::client::item_ids;
 use docent_chaos::gateway_pool::GatewayPool;
@@ -12,6 +13,7 @@ use docent_chaos::load::{LoadResult, open_loop_while};
 use docent_chaos::test_cluster::{MemberProcess, TestCluster, TestClusterOptions};
 use docent_chaos::traffic::{TrafficGenerator, TrafficReport, TrafficSpec};
 use docent_types::codec::FORMAT_VERSION;
+use docent_types::upgrade::Feature;
 use serde_json::{Value, json};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -377,6 +379,11 @@ fn upgrade_go_back_and_finalize(cluster: &mut TestCluster, old_binary: &Path, ne
         println!("{}", cluster.run_cli(&["upgrade", "status"]).unwrap());
         println!("{}", cluster.run_cli(&["upgrade", "finalize"]).unwrap());
         assert_eq!(cluster_status(cluster)["format"], new_format);
+        if old_format < u64::from(Feature::EventBlocks.format()) {
+            eventually("the migration has begun", || folded_count(cluster) > 0.0);
+        }
+        wait_for_more_acks(traffic);
+        wait_until_migrated(cluster);
         assert_eq!(basket_lists(cluster), lists, "finalized");
         let item = take_down_new_item(cluster, 0, "finalized");
         assert!(item["taken_down_at"].is_string(), "{item}");
@@ -399,6 +406,49 @@ fn assert_old_data_is_in_default_collection(cluster: &TestCluster, old_key: &str
     assert_eq!(must(outlet.get("/v1/models"))["models"], json!([]));
 }
 
+/// Returns the exported events of the users in the imported file.
+fn events_of_file_users(cluster: &TestCluster) -> Vec<String> {
+    export_events(cluster).into_iter().filter(|line| line.contains("file-user-")).collect()
+}
+
+/// Returns the live events of a user who is erased and of one whose event is deleted.
+fn removed_events() -> [Value; 2] {
+    ["file-user-0", "file-user-1"].map(|user_id| {
+        json!({ "event_id": "live", "user_id": user_id, "item_id": "i9", "type": "click",
+            "timestamp": 1_700_000_000_000_i64 })
+    })
+}
+
+/// Imports a file with the old command line, erases one of its users, and deletes events of another.
+fn import_and_remove_some(cluster: &TestCluster, old_binary: &Path, file: &Path) {
+    let rows = (0..60).map(|row| format!("file-user-{},i{},click,{}\n", row % 6, row / 6, 1_700_000_000 + row));
+    std::fs::write(file, format!("user_id,item_id,type,timestamp\n{}", rows.collect::<String>())).unwrap();
+    let mut import = std::process::Command::new(old_binary);
+    import.args(["import", "csv", "--node", &cluster.addresses()[0]]).arg(file);
+    assert!(import.status().unwrap().success());
+
+    let client = cluster.client(0);
+    assert_eq!(client.ingest(&removed_events()).unwrap(), ["accepted"; 2]);
+    must(client.delete("/v1/users/file-user-0"));
+    must(client.delete("/v1/users/file-user-1/events/live"));
+    must(client.delete("/v1/users/file-user-1/events?item_id=i3"));
+}
+
+/// Asserts that nothing which was imported or removed before the upgrade is added again, and undoes the imports.
+fn assert_old_import_is_recognized(cluster: &TestCluster, file: &Path, imported: &[String]) {
+    assert_eq!(events_of_file_users(cluster), imported);
+    assert_eq!(cluster.client(0).ingest(&removed_events()).unwrap(), ["erased"; 2]);
+    cluster.run_cli(&["import", "csv", file.to_str().unwrap()]).unwrap();
+    assert_eq!(events_of_file_users(cluster).len(), imported.len());
+
+    // The second import has the same events, so they stay until both are undone.
+    for import in ["2", "1"] {
+        cluster.run_cli(&["imports", "undo", import]).unwrap();
+        let expected_count = if import == "2" { imported.len() } else { 0 };
+        assert_eq!(events_of_file_users(cluster).len(), expected_count, "after undoing import {import}");
+    }
+}
+
 #[test]
 #[ignore = "needs binaries of two formats in DOCENT_PREVIOUS and DOCENT_NEXT; run `make test-upgrade`"]
 fn a_cluster_is_upgraded_to_the_next_format_under_load_and_its_backup_is_restored() {
@@ -408,6 +458,11 @@ fn a_cluster_is_upgraded_to_the_next_format_under_load_and_its_backup_is_restore
     let mut cluster = TestCluster::start(&options).unwrap();
     seed_items(&cluster);
     seed_histories(&cluster);
+    let import_dir = tempfile::tempdir().unwrap();
+    let file = import_dir.path().join("events.csv");
+    import_and_remove_some(&cluster, &old_binary, &file);
+    let imported = events_of_file_users(&cluster);
+    assert_eq!(imported.len(), 49);
     train_default_model(&cluster, &[]);
     take_down_new_item(&cluster, 0, "before");
     let old_key = must(cluster.client(0).post("/v1/keys", &json!({ "roles": ["catalog"] })));
@@ -420,6 +475,7 @@ fn a_cluster_is_upgraded_to_the_next_format_under_load_and_its_backup_is_restore
     let digests_at_backup = digests(&cluster).unwrap();
 
     upgrade_go_back_and_finalize(&mut cluster, &old_binary, &new_binary);
+    assert_old_import_is_recognized(&cluster, &file, &imported);
 
     assert_cannot_go_back(&mut cluster.nodes[0], &old_binary);
     assert_cannot_go_back(&mut cluster.coordinators[0], &old_binary);

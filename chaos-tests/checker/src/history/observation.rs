@@ -55,6 +55,10 @@ named! {
         Moves = "moves",
         /// Shard splits that completed, counted from [`Observation::Shards`].
         Splits = "splits",
+        /// Passes over a shard that folded events into blocks.
+        Folds = "folds",
+        /// Those of them that converted the events of the previous format.
+        Migrations = "migrations",
         /// Training jobs that succeeded.
         Trainings = "trainings",
         /// Attempts of training jobs after the first.

@@ -83,7 +83,7 @@ async fn export(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
         .await?
         .try_concat()
         .await?;
-    let events: Vec<Event> = ExportHandlers::new(gateway)
+    let events: Vec<_> = ExportHandlers::new(gateway)
         .export_events(None, ExportReadPoint::Snapshot(snapshot.clone()))
         .await?
         .try_concat()
@@ -92,8 +92,8 @@ async fn export(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
     for user in users {
         contents.add_user(user);
     }
-    for event in &events {
-        contents.add_event(event);
+    for event in events {
+        contents.add_event(&Event::try_from(event)?);
     }
     Ok(contents)
 }

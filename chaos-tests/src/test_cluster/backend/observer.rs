@@ -118,6 +118,9 @@ impl ClusterObserver {
             let term = log_field(line, "term=").and_then(|term| term.parse().ok()).unwrap_or(0);
             self.coordinator_leader = self.coordinator_leader.max(Some((term, name)));
         }
+        if line.contains("folded events into blocks") {
+            self.add_count(ObservationKind::Folds, 1);
+        }
         if name.role == MemberKind::Node && line.contains("entered joint consensus") {
             self.has_entered_joint_consensus = true;
         }

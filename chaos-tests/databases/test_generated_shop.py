@@ -199,7 +199,7 @@ class GeneratedShopTests(unittest.TestCase):
     @contextlib.contextmanager
     def reread(self) -> Iterator[None]:
         yield
-        self.connector.restart("--from-start")
+        self.connector.restart("--reconcile")
 
     @contextlib.contextmanager
     def deleted_order(self) -> Iterator[None]:

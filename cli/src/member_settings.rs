@@ -13,26 +13,12 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use toml::de::{DeTable, DeValue};
 use toml::{Table, Value};
-
-/// The removed settings that nodes and coordinators had in common.
-const REMOVED_RAFT_KEYS: [&str; 5] = [
-    "raft.append_bytes_max",
-    "raft.append_entries_max",
-    "raft.apply_batch_max",
-    "raft.apply_bytes_max",
-    "raft.snapshot_timeout_ms",
-];
 
 /// The settings of one kind of member.
 pub(crate) trait MemberSettings: Default + Serialize + DeserializeOwned {
     /// The prefix of the environment variables that hold these settings.
     const VARIABLE_PREFIX: &'static str;
-
-    /// Returns the dotted keys of an earlier release that have become constants. They cause a warning instead of an
-    /// error, so that a member still starts after an upgrade.
-    fn removed_keys() -> Vec<&'static str>;
 
     /// Fills in the values that follow from others.
     fn derive_values(&mut self) -> docent_types::Result<()> {
@@ -42,27 +28,10 @@ pub(crate) trait MemberSettings: Default + Serialize + DeserializeOwned {
 
 impl MemberSettings for NodeSettings {
     const VARIABLE_PREFIX: &'static str = "DOCENT_NODE__";
-
-    fn removed_keys() -> Vec<&'static str> {
-        let mut keys = vec![
-            "gateway.leader_attempts_max",
-            "heartbeat_interval_ms",
-            "index.hnsw.allowed_percent_min",
-            "index.hnsw.recall_probes",
-            "serving.popularity_interval_ms",
-            "serving.stale_after_ms",
-        ];
-        keys.extend(REMOVED_RAFT_KEYS);
-        keys
-    }
 }
 
 impl MemberSettings for CoordinatorSettings {
     const VARIABLE_PREFIX: &'static str = "DOCENT_COORDINATOR__";
-
-    fn removed_keys() -> Vec<&'static str> {
-        REMOVED_RAFT_KEYS.to_vec()
-    }
 
     fn derive_values(&mut self) -> docent_types::Result<()> {
         self.derive_id_from_pod_name()
@@ -91,7 +60,7 @@ impl fmt::Display for SettingSource {
 #[derive(Debug)]
 pub(crate) struct LoadedSettings<T> {
     pub(crate) settings: T,
-    /// One sentence for each key or variable that looks like a setting but has no effect.
+    /// One sentence for each variable that looks like a setting but has no effect.
     pub(crate) warnings: Vec<String>,
     file: Option<PathBuf>,
     file_contents: Table,
@@ -163,44 +132,16 @@ fn load_with_environment<T: MemberSettings>(
     }
     let mut settings: T = parse_settings(&merged).map_err(CliError::usage)?;
     settings.derive_values().map_err(|error| CliError::usage(error.message))?;
-    let mut loaded = LoadedSettings { settings, warnings, file: args.config.clone(), file_contents, overrides };
-    for key in T::removed_keys() {
-        if remove_value(&mut merged, key).is_some()
-            && let Some(source) = loaded.source(key)
-        {
-            loaded.warnings.push(format!("{key} from {source} is no longer a setting and is ignored; remove it"));
-        }
-    }
-    Ok(loaded)
+    Ok(LoadedSettings { settings, warnings, file: args.config.clone(), file_contents, overrides })
 }
 
 /// Reads a settings file, and checks its keys and the types of its values.
 fn read_file<T: MemberSettings>(path: &Path) -> Result<Table> {
     let text = docent_commands::settings_file::read(path).map_err(|error| CliError::usage(error.to_string()))?;
     let file_error = |error: toml::de::Error| CliError::usage(format!("settings file {}: {error}", path.display()));
-    // The parsed document gives errors with line numbers, which a table no longer has.
-    let mut document = DeTable::parse(&text).map_err(file_error)?;
-    for key in T::removed_keys() {
-        remove_from_document(document.get_mut(), key);
-    }
-    if let Err(mut error) = T::deserialize(toml::Deserializer::from(document)) {
-        error.set_input(Some(&text));
-        return Err(file_error(error));
-    }
+    // The text gives errors with line numbers, which a table lacks.
+    toml::from_str::<T>(&text).map_err(file_error)?;
     toml::from_str(&text).map_err(file_error)
-}
-
-/// Removes a dotted key from a parsed file, if it is there.
-fn remove_from_document(table: &mut DeTable<'_>, dotted_key: &str) {
-    let Some((section, rest)) = dotted_key.split_once('.') else {
-        table.remove(dotted_key);
-        return;
-    };
-    if let Some(value) = table.get_mut(section)
-        && let DeValue::Table(section) = value.get_mut()
-    {
-        remove_from_document(section, rest);
-    }
 }
 
 fn overrides_from_environment(
@@ -273,19 +214,7 @@ fn apply_override<T: MemberSettings>(settings: &Table, given: &SettingOverride) 
 }
 
 fn parse_settings<T: MemberSettings>(table: &Table) -> Result<T, String> {
-    let mut table = table.clone();
-    for key in T::removed_keys() {
-        remove_value(&mut table, key);
-    }
-    table.try_into().map_err(|error: toml::de::Error| error.message().to_owned())
-}
-
-/// Removes a dotted key, and returns its value if it had one.
-fn remove_value(table: &mut Table, dotted_key: &str) -> Option<Value> {
-    match dotted_key.split_once('.') {
-        Some((section, rest)) => remove_value(table.get_mut(section)?.as_table_mut()?, rest),
-        None => table.remove(dotted_key),
-    }
+    table.clone().try_into().map_err(|error: toml::de::Error| error.message().to_owned())
 }
 
 /// Sets a dotted key such as `a.b.c`, creating its sections.

@@ -6,7 +6,7 @@ use docent_types::DAY_MS;
 use docent_types::admission::describe_duration;
 use docent_types::arrivals::ConnectorState;
 use docent_types::collection::CollectionState;
-use docent_types::health::{EXTENDED_HEALTH_FORMAT, HealthProblem, HealthProblemKind};
+use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::ClusterMetadata;
 
 /// A connector is gone once it has missed this many reports, and has then had the time for a restart.
@@ -28,9 +28,6 @@ pub(crate) fn observe_events(
     liveness: &mut LivenessTracker,
     now_ms: i64,
 ) -> Vec<CoordinatorCommand> {
-    if metadata.format() < EXTENDED_HEALTH_FORMAT {
-        return Vec::new();
-    }
     let today = now_ms / DAY_MS;
     let mut commands = Vec::new();
     liveness.observed_event_counts.retain(|id, _| metadata.collections.get(*id).is_some());
@@ -106,8 +103,7 @@ mod tests {
 
     /// Reports a count for every shard, and applies what the leader then proposes. Returns the number of commands.
     fn observe(log: &mut MetadataFixture, liveness: &mut LivenessTracker, day: i64, count: u64) -> usize {
-        let mut metadata = ClusterMetadata::clone(log.state.metadata());
-        metadata.upgrade.finalized_format = Some(EXTENDED_HEALTH_FORMAT);
+        let metadata = ClusterMetadata::clone(log.state.metadata());
         let sizes: Vec<_> = metadata.shards().map(|shard| (shard.id, count)).collect();
         liveness.record_split_reports(NodeId(101), Vec::new(), &sizes);
         let commands = observe_events(&metadata, liveness, day * DAY_MS);

@@ -4,7 +4,7 @@ use crate::clock_tracker::{ClockTracker, agree};
 use crate::settings::CoordinatorSettings;
 use crate::state_file;
 use docent_runtime::{Deadline, Platform};
-use docent_types::cluster_time::{CLUSTER_TIME_FORMAT, ClusterTime};
+use docent_types::cluster_time::ClusterTime;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::placement::NodeState;
 use docent_types::{Error, ErrorKind, Result};
@@ -53,10 +53,8 @@ impl ClusterClock {
     /// Locks the tracker, and brings it up to date. No other lock may be taken while it is held.
     pub(crate) fn tracker(&self) -> MutexGuard<'_, ClockTracker> {
         let metadata = self.metadata.borrow().clone();
-        let mut voters = Vec::new();
-        if metadata.format() >= CLUSTER_TIME_FORMAT {
-            voters.extend(metadata.nodes.values().filter(|node| node.state != NodeState::Removed).map(|node| node.id));
-        }
+        let nodes = metadata.nodes.values().filter(|node| node.state != NodeState::Removed);
+        let voters = nodes.map(|node| node.id).collect();
         let mut tracker = self.tracker.lock();
         tracker.advance(self.platform.clock.monotonic(), self.platform.clock.now_ms(), voters);
         tracker

@@ -19,12 +19,7 @@ pub(crate) fn due_command(
     now_ms: i64,
 ) -> Option<CoordinatorCommand> {
     let events = liveness.total_event_count(collection)?;
-    let Some(status) = collection.model_update_status(metadata, Some(events), now_ms) else {
-        let is_due = metadata.is_format_initialized()
-            && collection.is_daily_training_due(now_ms)
-            && collection.has_untrained_events(events);
-        return is_due.then_some(CoordinatorCommand::QueueDailyJob { now_ms });
-    };
+    let status = collection.model_update_status(metadata, Some(events), now_ms);
     if events > 0 && collection.live.is_none() && collection.model_updates.first_events_ms.is_none() {
         // The events arrived after the last heartbeat without any, which may be long ago if the machines were suspended.
         let now_ms = liveness.last_seen_empty_ms(collection).unwrap_or(now_ms);
@@ -52,7 +47,7 @@ pub(crate) fn problems(metadata: &ClusterMetadata, liveness: &LivenessTracker, n
     let mut problems = Vec::new();
     for collection in metadata.collections.active() {
         let status = collection.model_update_status(metadata, liveness.total_event_count(collection), now_ms);
-        let Some(reason) = status.filter(|status| status.is_outdated).and_then(|status| status.reason) else {
+        let Some(reason) = status.reason.filter(|_| status.is_outdated) else {
             continue;
         };
         let problem = HealthProblem {

@@ -10,7 +10,7 @@ use crate::metadata::{
 };
 use crate::planner_policy::PlannerPolicy;
 use crate::{moves, serving_groups, splits};
-use docent_types::cluster_time::{CLUSTER_TIME_FORMAT, ClusterTime, MAX_CLOCK_SKEW_MS};
+use docent_types::cluster_time::{ClusterTime, MAX_CLOCK_SKEW_MS};
 use docent_types::collection::{CollectionChange, CollectionState};
 use docent_types::metadata::{ClusterMetadata, JobState, ModelState, RegisteredModel, ShardPlacement, TrainingJob};
 use docent_types::model_import::ModelUploadChange;
@@ -85,7 +85,7 @@ fn plan_deletion(
         return Some(removal.in_collection(collection.id));
     };
     let is_in_future = dropped.dropped_ms > time.latest_ms.saturating_add_unsigned(MAX_CLOCK_SKEW_MS);
-    if is_in_future && metadata.format() >= CLUSTER_TIME_FORMAT {
+    if is_in_future {
         let change = CollectionChange::RedateDrop(collection.id);
         return Some(CoordinatorCommand::ChangeCollections { change, now_ms: time.latest_ms });
     }
@@ -103,7 +103,7 @@ fn plan_training(
     time: PlanTime,
 ) -> Vec<CoordinatorCommand> {
     let mut due = Vec::new();
-    let has_expired_chain = expired_live_version(collection, state.metadata().format(), time.wall_ms).is_some();
+    let has_expired_chain = expired_live_version(collection, state.metadata(), time.wall_ms).is_some();
     if has_expired_chain && !collection.is_rolled_back() {
         due.push(CoordinatorCommand::QueueFullRun { now_ms: time.wall_ms });
     } else {

@@ -5,7 +5,6 @@ use crate::planner_policy::PlannerPolicy;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::purge::MAX_PARTIAL_PURGES;
-use docent_types::retention::AUTOMATIC_EXPIRY_FORMAT;
 
 /// A purge that some node has not finished after this many hours is overdue.
 const OVERDUE_AFTER_HOURS: i64 = 6;
@@ -26,7 +25,7 @@ pub(crate) fn due_command(
     };
     // A start that lies far in the future came from a wrong clock, and must not suspend the schedule.
     let is_due = u128::from(now_ms.abs_diff(started_ms)) >= interval.as_millis();
-    let is_partial = metadata.format() >= AUTOMATIC_EXPIRY_FORMAT && metadata.purges.partial_count < MAX_PARTIAL_PURGES;
+    let is_partial = metadata.purges.partial_count < MAX_PARTIAL_PURGES;
     is_due.then_some(CoordinatorCommand::StartPurge { now_ms, is_partial })
 }
 
@@ -208,7 +207,6 @@ mod tests {
     #[test]
     fn expired_data_is_removed_by_every_seventh_purge_and_on_demand() {
         let mut state = placed_cluster();
-        apply(&mut state, CoordinatorCommand::InitializeFormat(AUTOMATIC_EXPIRY_FORMAT));
         apply(&mut state, CoordinatorCommand::StartPurgeSchedule { now_ms: 0 });
         for day in 1..=15 {
             let command = due_command(&policy(), state.metadata(), day * DAY_MS).unwrap();

@@ -14,7 +14,6 @@ use docent_proto::internal::coordinator::{CoordinatorRequest, Heartbeat};
 use docent_raft::GroupStatus;
 use docent_rpc::{GrpcPeerClient, PeerClient};
 use docent_runtime::{Clock, Deadline, Supervisor};
-use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::metadata::ClusterMetadata;
 use docent_types::quality::QualityVerdict;
 use docent_types::upgrade::{BuildInfo, Feature};
@@ -188,11 +187,10 @@ pub(crate) async fn send_heartbeats(
         let status = proposer.group().status();
         let Some(leader) = status.leader.filter(|leader| leader.node != local_id.0) else { continue };
         let certificate = peers.identity().tls().certificate_status();
-        let now_ms = (metadata.borrow().format() >= CLUSTER_TIME_FORMAT).then(|| clock.now_ms());
         let machine = machine.clone().filter(|_| metadata.borrow().supports(Feature::MachineNames));
         let heartbeat = Heartbeat {
             node: local_id,
-            now_ms,
+            now_ms: Some(clock.now_ms()),
             build: Some(build.clone()),
             machine,
             certificate,
@@ -233,6 +231,9 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata, collect
         CoordinatorCommand::RetireAuthority(authority) => {
             tracing::info!(%authority, "all members have new certificates; retiring the previous secret")
         }
+        CoordinatorCommand::RaiseFormat(format) => {
+            tracing::info!(format, "raising the cluster's format, which is too old for the nodes to serve")
+        }
         CoordinatorCommand::PlaceShards => tracing::info!("placing the shards"),
         CoordinatorCommand::AssignJob { job, epoch, driver } => {
             tracing::info!(job, attempt = epoch, %driver, "starting a training job")
@@ -240,7 +241,7 @@ fn log_command(command: &CoordinatorCommand, metadata: &ClusterMetadata, collect
         CoordinatorCommand::QueueScheduledJob { name, run, .. } => {
             tracing::info!(schedule = name, run, "a scheduled job is due")
         }
-        CoordinatorCommand::QueueDailyJob { .. } | CoordinatorCommand::QueueModelUpdate { .. } => {
+        CoordinatorCommand::QueueModelUpdate { .. } => {
             tracing::info!("queueing the daily job of a collection without a schedule")
         }
         CoordinatorCommand::QueueFullRun { .. } => {

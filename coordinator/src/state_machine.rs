@@ -51,7 +51,7 @@ impl MetadataStateMachine {
     pub fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<MetadataStateMachine, Error> {
         let (state, applied) = match state_file::read_encoded(disk.as_ref(), &path)? {
             Some(encoded) => {
-                codec::check_min_cluster_format("this data directory", codec::format_of(&encoded).into())?;
+                docent_types::legacy::check_data_format("this data directory", codec::format_of(&encoded).into())?;
                 let stored: MetadataFileRecord = codec::decode("the cluster metadata file", &encoded)?;
                 (stored.state, AppliedState { last_entry: stored.last_entry, raft_state: stored.raft_state.into() })
             }
@@ -124,9 +124,10 @@ impl StateMachine for MetadataStateMachine {
                 continue;
             };
             let command: CoordinatorCommand = codec::decode("a metadata command", &payload).map_err(decode_error)?;
-            // A log that 0.1.0 began must not be replayed, because some of its commands had another effect then.
+            // A log that began in an unsupported format must not be replayed, because its commands had other effects.
             if let CoordinatorCommand::InitializeFormat(format) = &command {
-                codec::check_min_cluster_format("the coordinators' log", u32::from(*format)).map_err(decode_error)?;
+                docent_types::legacy::check_data_format("the coordinators' log", u32::from(*format))
+                    .map_err(decode_error)?;
             }
             responses.push(codec::encode(&current.state.apply(entry.index, command)));
         }
@@ -153,7 +154,7 @@ impl StateMachine for MetadataStateMachine {
             }
         }
         if let Some(&format) = bytes.first() {
-            codec::check_min_cluster_format("a metadata snapshot", format.into()).map_err(decode_error)?;
+            docent_types::legacy::check_data_format("a metadata snapshot", format.into()).map_err(decode_error)?;
         }
         let state: CoordinatorState = codec::decode("a metadata snapshot", &bytes).map_err(decode_error)?;
         let next = AppliedMetadata { state, applied };

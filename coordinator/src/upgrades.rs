@@ -9,7 +9,7 @@ use docent_types::{NodeId, Result};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Returns the commands with which the leader initializes the cluster's format, and records its own binary.
+/// Returns the commands with which the leader initializes or raises the cluster's format, and records its binary.
 pub(crate) fn leader_commands(
     metadata: &ClusterMetadata,
     leader: NodeId,
@@ -19,6 +19,7 @@ pub(crate) fn leader_commands(
     if !metadata.is_format_initialized() {
         commands.push(CoordinatorCommand::InitializeFormat(build.format));
     }
+    commands.extend(crate::metadata::legacy::due_format_raise(metadata, leader));
     commands.extend(build_change(metadata, leader, build));
     commands
 }

@@ -116,12 +116,7 @@ fn post_events(client: &NodeClient, events: &[Value]) -> Vec<CallOutcome> {
     if events.first().and_then(|event| event["event_id"].as_str()).is_some_and(|id| id.ends_with("37")) {
         body["defer"] = json!(true);
     }
-    let mut response = client.post("/v1/events", &body);
-    // During an upgrade, a node of release 0.2.0 does not know the field.
-    if matches!(&response, Ok((400, refusal)) if refusal["error"].to_string().contains("defer")) {
-        response = client.post("/v1/events", &json!({ "events": events }));
-    }
-    match response {
+    match client.post("/v1/events", &body) {
         Ok((200, body)) => (0..events.len()).map(|index| event_outcome(&body["results"][index])).collect(),
         Ok((status, body)) => vec![error_status_outcome(status, &body["error"]); events.len()],
         Err(error) => vec![transport_error_outcome(&error); events.len()],

@@ -70,7 +70,7 @@ pub struct ConnectDatabaseArgs {
     #[arg(long)]
     pub once: bool,
     /// Reconcile in the first poll, even if that is not due: read all rows, and remove the lines of deleted ones
-    #[arg(long, alias = "from-start")]
+    #[arg(long)]
     pub reconcile: bool,
     /// Time between two reconciliations [default: an hour, or 50 times what the last one took; 0 with --once]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(0..=MAX_SECONDS))]

@@ -51,30 +51,9 @@ fn the_check_shows_the_source_of_each_value_and_changes_nothing() {
 }
 
 #[test]
-fn a_removed_setting_causes_a_warning_wherever_it_is_given() {
-    let dir = create_files();
-    let settings = std::fs::read_to_string(dir.path().join("node.toml")).unwrap();
-    std::fs::write(dir.path().join("old.toml"), settings + "[index.hnsw]\nrecall_probes = 5\nm = 16\n").unwrap();
-    let args = ["node", "--config", "old.toml", "--set", "raft.apply_batch_max=0", "--output", "json"];
-    let output = check(&dir, &args, &[("DOCENT_NODE__HEARTBEAT_INTERVAL_MS", "100")]);
-    assert!(output.status.success(), "{}", stderr(&output));
-
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let expected = [
-        "heartbeat_interval_ms from DOCENT_NODE__HEARTBEAT_INTERVAL_MS",
-        "index.hnsw.recall_probes from old.toml",
-        "raft.apply_batch_max from --set",
-    ];
-    let expected = expected.map(|subject| format!("{subject} is no longer a setting and is ignored; remove it"));
-    assert_eq!(report["warnings"], json!(expected));
-    let kept = json!({ "key": "index.hnsw.m", "value": 16, "source": "old.toml" });
-    assert!(report["settings"].as_array().unwrap().contains(&kept), "{report}");
-}
-
-#[test]
-fn an_unknown_key_beside_a_removed_one_is_rejected_with_its_line() {
+fn an_unknown_key_is_rejected_with_its_line() {
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("old.toml"), "[raft]\napply_batch_max = 5\ncolour = 'red'\n").unwrap();
+    std::fs::write(dir.path().join("old.toml"), "[raft]\n\ncolour = 'red'\n").unwrap();
     let output = check(&dir, &["coordinator", "--config", "old.toml"], &[]);
     assert_eq!(output.status.code(), Some(2));
     assert!(stderr(&output).contains("line 3") && stderr(&output).contains("colour"), "{}", stderr(&output));

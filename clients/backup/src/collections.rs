@@ -7,7 +7,7 @@ use docent_client::{ClusterClient, GrpcClient};
 use docent_object_storage::Location;
 use docent_object_storage::collection_folders::{collection_folder, create_collection_folder, find_collection_folders};
 use docent_proto::v1;
-use docent_types::codec::check_min_cluster_format;
+use docent_types::codec::MIN_PEER_FORMAT;
 use docent_types::collection::{CollectionLimits, CollectionName};
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,10 @@ pub struct CollectionManifest {
 
 impl CollectionManifest {
     pub(crate) fn from_placement(placement: &v1::Placement) -> Result<CollectionManifest> {
-        check_min_cluster_format("the cluster", placement.format)?;
+        if placement.format < MIN_PEER_FORMAT.into() {
+            let message = "the cluster is too old for this command line: use the one of the cluster's own release";
+            return Err(docent_types::Error::new(docent_types::ErrorKind::Unsupported, message).into());
+        }
         Ok(CollectionManifest {
             name: CollectionName::new(&placement.collection)?,
             pseudonym_scope: CollectionName::new(&placement.pseudonym_scope)?,

@@ -27,8 +27,6 @@ use std::time::Duration;
 
 /// The number of shards to download concurrently. A node serves up to four streams.
 const MAX_CONCURRENT_SHARDS: usize = 3;
-/// Binaries of earlier formats refuse a manifest with [`BackupManifest::covered_collections`].
-const COVERED_COLLECTIONS_FORMAT: u32 = 35;
 /// The timeout for one page, which takes a scan of at most 1 MiB.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -89,11 +87,7 @@ async fn write_backup(
         cluster_id: placement.cluster_id,
         collection,
         other_collections: knows_collections.then_some(placement.other_collections),
-        covered_collections: if format >= COVERED_COLLECTIONS_FORMAT {
-            covered_collections.to_vec()
-        } else {
-            Vec::new()
-        },
+        covered_collections: covered_collections.to_vec(),
         lineage: ClusterLineage::try_from(placement.lineage).map_err(BackupError::failed)?,
         created_ms,
         sealed_placement_key: encode_hex(&placement.sealed_placement_key),

@@ -12,7 +12,7 @@ use docent_runtime::{Clock, SystemClock};
 use docent_security::backup_key::{BackupKey, PageContext};
 use docent_security::data_key::DataKey;
 use docent_types::backup::ClusterLineage;
-use docent_types::codec::{check_min_cluster_format, is_readable_format, unsupported_format_error};
+use docent_types::codec::{is_readable_format, unsupported_format_error};
 use docent_types::collection::CollectionName;
 use docent_types::{Keyspace, ShardId, SlotRange};
 use serde::{Deserialize, Serialize};
@@ -412,7 +412,7 @@ pub fn read(location: &Location) -> Result<StoredBackup> {
     if !is_readable_format(header.format) {
         return Err(BackupError::invalid_input(unsupported_format_error(&path.to_string(), header.format).message));
     }
-    check_min_cluster_format(&format!("the backup {location}"), header.format)
+    docent_types::legacy::check_data_format(&format!("the backup {location}"), header.format)
         .map_err(|error| BackupError::invalid_input(error.message))?;
     let manifest: BackupManifest =
         serde_json::from_slice(&bytes).map_err(|error| corruption_error(&path, &error.to_string()))?;

@@ -5,16 +5,15 @@ use crate::error::{AddressError, is_transient, root_cause, server_error, tls_err
 use crate::options::{ClientOptions, KeyInterceptor};
 use crate::tls::{self, CONNECT_TIMEOUT, CaCertificates, TlsSetupError};
 use docent_proto::client::{DocentClient, EncodedRequest, EncodedResponse, GrpcCall};
-use docent_proto::convert::error::{from_status, to_status};
-use docent_proto::v1;
-use docent_types::collection::{CollectionName, DEFAULT_COLLECTION_NAME};
+use docent_proto::convert::error::from_status;
+use docent_types::collection::CollectionName;
 use docent_types::limits::MAX_MESSAGE_BYTES;
 use docent_types::{Error, ErrorKind};
 use hyper_util::rt::TokioIo;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::DuplexStream;
 use tokio::sync::OnceCell;
@@ -22,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use tonic::client::Grpc;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -117,8 +116,6 @@ impl ClusterClient {
     }
 
     /// Returns a client on the same connections whose calls name a collection. A collection's own key does not need it.
-    ///
-    /// Its calls fail with `Unsupported` on a node that is too old to know collections.
     #[must_use]
     pub fn with_collection(&self, name: CollectionName) -> ClusterClient {
         ClusterClient { collection: Some(name), ..self.clone() }
@@ -272,16 +269,11 @@ impl ClusterClient {
                 }
             };
 
-            let mut was_sent = false;
-            let selection = self.select_collection(node, client);
-            let outcome = match tokio::time::timeout(self.timeout, selection).await {
-                Ok(Ok(client)) => {
-                    was_sent = true;
-                    tokio::time::timeout(self.timeout, attempt(client)).await
-                }
-                Ok(Err(status)) => Ok(Err(status)),
-                Err(elapsed) => Err(elapsed),
+            let client = match &self.collection {
+                Some(name) => client.with_collection(name),
+                None => client,
             };
+            let outcome = tokio::time::timeout(self.timeout, attempt(client)).await;
             let reason = match outcome {
                 Ok(Ok(response)) => {
                     self.preferred_index.store(node_index, Ordering::Relaxed);
@@ -299,7 +291,7 @@ impl ClusterClient {
                 Err(_) => format!("timed out after {} s", self.timeout.as_secs_f64()),
             };
 
-            if was_sent && retry_policy == CallRetryPolicy::Never {
+            if retry_policy == CallRetryPolicy::Never {
                 let message = format!("the request was sent to {} but got no response: {reason}", node.address);
                 return Err(Error::new(ErrorKind::Unknown, message));
             }
@@ -309,28 +301,6 @@ impl ClusterClient {
             return Err(tls_error(&transport_failures));
         }
         Err(last_server_error.unwrap_or_else(|| unreachable_error(&transport_failures)))
-    }
-
-    /// Makes `client` name the collection. A node of 0.1.0 would ignore the name and use its only catalog, so each node
-    /// is asked once whether it knows collections.
-    async fn select_collection(&self, node: &NodeConnection, client: GrpcClient) -> Result<GrpcClient, Status> {
-        let Some(name) = &self.collection else { return Ok(client) };
-        let mut client = client.with_collection(name);
-        if name.as_str() == DEFAULT_COLLECTION_NAME || node.knows_collections.load(Ordering::Relaxed) {
-            return Ok(client);
-        }
-        match client.get_collection(v1::GetCollectionRequest { without_usage: true, ..Default::default() }).await {
-            Ok(_) => {}
-            Err(status) if status.code() == Code::Unimplemented => {
-                let message = format!("the node at {} is too old for collections; upgrade the cluster", node.address);
-                return Err(to_status(Error::new(ErrorKind::Unsupported, message)));
-            }
-            // The call itself may succeed: it may create the collection, or have a browser's key, which selects its own.
-            Err(status) if matches!(status.code(), Code::NotFound | Code::PermissionDenied) => {}
-            Err(status) => return Err(status),
-        }
-        node.knows_collections.store(true, Ordering::Relaxed);
-        Ok(client)
     }
 }
 
@@ -342,7 +312,6 @@ struct NodeConnection {
     tls: Option<TlsConnector>,
     interceptor: KeyInterceptor,
     client: OnceCell<GrpcClient>,
-    knows_collections: AtomicBool,
 }
 
 /// Why no connection to a node was opened.
@@ -363,14 +332,7 @@ impl NodeConnection {
             .initial_stream_window_size(STREAM_WINDOW_BYTES);
         let tls = tls.filter(|_| address.uses_tls()).cloned();
         let interceptor = KeyInterceptor(options.key.clone());
-        Ok(NodeConnection {
-            address,
-            endpoint,
-            tls,
-            interceptor,
-            client: OnceCell::new(),
-            knows_collections: AtomicBool::new(false),
-        })
+        Ok(NodeConnection { address, endpoint, tls, interceptor, client: OnceCell::new() })
     }
 
     /// Returns the node's client, connecting first if no earlier attempt has succeeded. Concurrent calls connect in
@@ -413,6 +375,7 @@ impl NodeConnection {
 mod tests {
     use super::*;
     use crate::{is_cluster_unreachable, is_tls_misconfigured};
+    use docent_proto::v1;
     use tokio::io::AsyncWriteExt;
 
     const TIMEOUT: Duration = Duration::from_secs(30);
@@ -466,23 +429,6 @@ mod tests {
     async fn a_rejected_request_is_not_sent_to_another_node() {
         let result = fail_once(&connected_client(3), CallRetryPolicy::Idempotent, Status::invalid_argument("n")).await;
         assert!(result.is_err());
-    }
-
-    #[tokio::test]
-    async fn a_call_in_a_collection_is_not_sent_to_a_node_that_would_ignore_the_name() {
-        struct OldNode;
-        impl docent_proto::client::ClientTransport for OldNode {
-            fn send(&self, _: EncodedRequest) -> tonic::codegen::BoxFuture<Response<EncodedResponse>, Status> {
-                Box::pin(std::future::ready(Err(Status::unimplemented(""))))
-            }
-        }
-        let cluster = ClusterClient::new(&["127.0.0.1:1".to_owned()], TIMEOUT).unwrap();
-        cluster.nodes[0].client.set(DocentClient::with_transport(OldNode)).unwrap();
-        for (name, expected) in [("shop", Err(ErrorKind::Unsupported)), ("default", Ok(()))] {
-            let client = cluster.with_collection(CollectionName::new(name).unwrap());
-            let result = client.call(CallRetryPolicy::Never, |_| std::future::ready(Ok(Response::new(())))).await;
-            assert_eq!(result.map_err(|error| error.kind), expected);
-        }
     }
 
     #[tokio::test]

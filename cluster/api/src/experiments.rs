@@ -411,7 +411,7 @@ fn omission_warnings(
         ));
     }
     if results.arms.iter().any(|arm| arm.counts.total_revenue.user_count() < arm.counts.user_count()) {
-        warnings.push("total revenue is missing from the figures that release 0.1.0 recorded".to_owned());
+        warnings.push("total revenue is missing from the figures that an earlier release recorded".to_owned());
     }
     for (arm, result) in definition.arms.iter().zip(&results.arms) {
         for metric in ExperimentMetric::ALL {

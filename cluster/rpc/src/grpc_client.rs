@@ -162,7 +162,7 @@ impl GrpcPeerClient {
     ///
     /// # Errors
     /// `Unauthenticated` with the field `coordinators` if the peer is not a coordinator of this cluster, in which case
-    /// nothing was sent to it. `Unsupported` if it runs release 0.1.0. Otherwise those of [`PeerClient::call`].
+    /// nothing was sent to it. `Unsupported` if it has another protocol. Otherwise those of [`PeerClient::call`].
     pub fn call_to_join<'a>(
         &'a self,
         addr: &'a str,

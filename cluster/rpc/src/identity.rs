@@ -34,7 +34,7 @@ impl ProcessIdentity {
             cluster: OnceLock::new(),
             node: OnceLock::new(),
             addresses: RwLock::default(),
-            cluster_format: AtomicU32::new(codec::MIN_CLUSTER_FORMAT.into()),
+            cluster_format: AtomicU32::new(codec::MIN_PEER_FORMAT.into()),
             last_rejected_format: AtomicU32::default(),
         }
     }
@@ -103,9 +103,14 @@ impl ProcessIdentity {
     pub(crate) fn check_caller(&self, cluster_id: &[u8], format: u32, allow_joining: bool) -> Result<()> {
         let cluster_format = self.cluster_format.load(Ordering::Relaxed);
         if format < cluster_format {
+            let remedy = if format < codec::MIN_PEER_FORMAT.into() {
+                "that release is too old for a rolling upgrade, so stop all members and start them with the new binary"
+            } else {
+                "run a newer docent on that member"
+            };
             let message = format!(
-                "rejected a call from a member whose binary has format {format}, because the cluster is \
-                 at format {cluster_format}: run a newer docent on that member (docs/upgrades.md)"
+                "rejected a call from a member whose binary has format {format}, because members must be \
+                 at format {cluster_format} or later: {remedy} (docs/upgrades.md)"
             );
             if self.last_rejected_format.swap(format, Ordering::Relaxed) != format {
                 tracing::warn!("{message}");
@@ -149,14 +154,16 @@ mod tests {
         let identity = ProcessIdentity::new(Arc::new(SystemClock::default()));
         identity.set_cluster(ClusterId(7)).unwrap();
         let cluster_id = 7u128.to_be_bytes();
-        let old_format = u32::from(codec::MIN_CLUSTER_FORMAT);
+        let old_format = u32::from(codec::MIN_PEER_FORMAT);
         let new_format = old_format + 1;
-        assert!(identity.check_caller(&cluster_id, old_format - 1, false).is_err());
+        identity.raise_cluster_format(docent_types::legacy::MIN_DATA_FORMAT);
+        let error = identity.check_caller(&cluster_id, old_format - 1, false).unwrap_err();
+        assert!(error.kind == ErrorKind::Unsupported && error.message.contains("stop all members"), "{error}");
         assert!(identity.check_caller(&cluster_id, old_format, false).is_ok());
         assert!(identity.check_caller(&cluster_id, new_format, false).is_ok());
 
-        identity.raise_cluster_format(codec::MIN_CLUSTER_FORMAT + 1);
-        identity.raise_cluster_format(codec::MIN_CLUSTER_FORMAT);
+        identity.raise_cluster_format(codec::MIN_PEER_FORMAT + 1);
+        identity.raise_cluster_format(codec::MIN_PEER_FORMAT);
 
         assert!(identity.check_caller(&cluster_id, new_format, false).is_ok());
         for allow_joining in [false, true] {

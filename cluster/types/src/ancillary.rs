@@ -10,7 +10,7 @@ use crate::metadata::RegisteredModel;
 use crate::product::{PRODUCT_ID_PREFIX, product_id_for_value};
 use std::ops::Bound;
 
-/// The metric that counts the orders that a job has examined. A version of 0.1.0 lacks it.
+/// The metric that counts the orders that a job has examined. A version may lack it.
 pub const SAMPLED_ORDERS_METRIC: &str = "orders.sampled";
 /// The start of the metrics that hold the share of the orders with an ancillary item or product.
 const SHARE_METRIC_PREFIX: &str = "ancillary.";

@@ -44,6 +44,7 @@ pub fn restored_backup_id(restore: RestoreId) -> u64 {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecords {
     /// Records in key order, framed by `docent-shard`.
+    #[serde(with = "crate::codec::byte_string")]
     pub records: Vec<u8>,
     /// For the users of these records who had been erased and had come back before the backup, the key of their erasure
     /// mark and its time. A restore drops a user only if the erasure list has a later time.
@@ -185,7 +186,7 @@ impl CollectionState {
         if self.restore.was_restored() {
             return ClusterLineage(self.restore.lineage.clone());
         }
-        // This is 0 for the default collection, which therefore keeps the lineage that it had in release 0.1.0.
+        // This is 0 for the default collection, whose lineage is therefore that of the cluster.
         let distinction = u128::from(self.created_ms.unsigned_abs()) << 32 | u128::from(self.id.0);
         ClusterLineage::new(ClusterId(cluster.0 ^ distinction))
     }

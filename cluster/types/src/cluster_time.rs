@@ -2,9 +2,6 @@
 
 use std::pin::Pin;
 
-/// The first format in which heartbeats carry the time.
-pub const CLUSTER_TIME_FORMAT: u8 = 35;
-
 /// Clocks that differ by no more than this agree.
 pub const MAX_CLOCK_SKEW_MS: u64 = 5 * 60_000;
 

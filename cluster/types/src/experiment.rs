@@ -48,8 +48,6 @@ pub const SESSION_IS_ORDER: (&str, &str) = ("session_is", "order");
 pub const CONTROL_ARM: usize = 0;
 /// The length of the period that an [`EarlierOutcome`] covers.
 pub const EARLIER_OUTCOME_DAYS: i64 = 90;
-/// The format from which enrollments and counts have an [`EarlierOutcome`].
-pub const EARLIER_OUTCOME_FORMAT: u8 = 35;
 
 /// Identifies an experiment, even after its name has been used again. Later experiments have higher ids.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

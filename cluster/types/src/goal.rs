@@ -21,10 +21,6 @@ pub const REPORTED_PURCHASES_METRIC: &str = "reported_purchases";
 /// The metric with the [`OutcomeLevel`] of the goal, counted from 0. A version has it only if its recent likes, which
 /// include the claims of pages, suggest another goal than those that a backend has reported.
 pub const GOAL_LEVEL_METRIC: &str = "goal_level";
-/// The cluster format from which jobs report [`REPORTED_PURCHASES_METRIC`]. Older nodes cannot decode the counts of unnamed visitors.
-pub const REPORTED_PURCHASES_FORMAT: u8 = 35;
-/// The cluster format from which popularity counts goals and their stores. Older nodes cannot decode those counts.
-pub const GOAL_COUNTS_FORMAT: u8 = 35;
 /// After the event type in [`Schema::goal`], it makes the events' values the goal.
 const VALUE_SUFFIX: &str = ".value";
 /// Likes come in useful numbers if there are this many, or if they are the next percentage of all.
@@ -98,8 +94,6 @@ pub struct EventTypeRoles {
     pub goal_level: OutcomeLevel,
     /// True if the live version has [`REPORTED_PURCHASES_METRIC`].
     pub has_reported_orders: bool,
-    /// Must be false for live counts before [`GOAL_COUNTS_FORMAT`].
-    pub can_count_goals: bool,
     /// The types on whose trends the model was fitted, or `None` if all count.
     trend_types: Option<BTreeSet<String>>,
 }
@@ -107,12 +101,7 @@ pub struct EventTypeRoles {
 impl Default for EventTypeRoles {
     /// Until a job has counted the likes, purchases are the goal and every event type makes trends.
     fn default() -> EventTypeRoles {
-        EventTypeRoles {
-            goal_level: OutcomeLevel::Purchase,
-            has_reported_orders: false,
-            can_count_goals: true,
-            trend_types: None,
-        }
+        EventTypeRoles { goal_level: OutcomeLevel::Purchase, has_reported_orders: false, trend_types: None }
     }
 }
 

@@ -40,7 +40,7 @@ pub enum MergeStep {
         /// The visitor's arms. The account inherits those of the experiments in which it has none.
         enrollments: Vec<Enrollment>,
         /// Whether an account that keeps its arm takes the visitor's time of enrollment, if that is earlier. It is
-        /// false in log entries of 0.1.0, which every replica must replay as that release did.
+        /// false in log entries that lack the field, whose effect must not change.
         #[serde(with = "FieldSince34::<3>")]
         backdates_enrollments: bool,
     },

@@ -16,9 +16,6 @@ use crate::{DAY_MS, HOUR_MS};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The first format in which these rules hold. Until then, [`CollectionState::is_daily_training_due`] decides.
-pub const MODEL_UPDATES_FORMAT: u8 = 35;
-
 /// A model of this age is a problem if it has not read all events, and something hinders its replacement.
 const OUTDATED_AGE_MS: i64 = 3 * DAY_MS;
 /// A model of this age is replaced even without new events, so that erasures and opt-outs reach it within a week.
@@ -37,7 +34,7 @@ const MAX_CLOCK_LEAD_MS: i64 = 6 * HOUR_MS;
 pub struct ModelUpdateRecord {
     /// When the leading coordinator first saw events while no version was live.
     pub first_events_ms: Option<i64>,
-    /// Whether a rollback chose the live version, or `None` if it went live before [`MODEL_UPDATES_FORMAT`].
+    /// Whether a rollback chose the live version, or `None` if that was not recorded.
     pub is_rolled_back: Option<bool>,
     /// The schedules that the arms of removed experiments followed.
     pub former_arm_schedules: BTreeSet<String>,
@@ -103,28 +100,25 @@ impl ExperimentDefinition {
 }
 
 impl CollectionState {
-    /// Returns the state of the updates at `now_ms`, or `None` until the upgrade to [`MODEL_UPDATES_FORMAT`] is
-    /// finalized. Without `accepted_events`, the count of all user shards, only the mode and the reason are filled in.
+    /// Returns the state of the updates at `now_ms`. Without `accepted_events`, the count of all user shards, only the
+    /// mode and the reason are filled in.
     pub fn model_update_status(
         &self,
         cluster: &ClusterMetadata,
         accepted_events: Option<u64>,
         now_ms: i64,
-    ) -> Option<ModelUpdateStatus> {
-        if cluster.format() < MODEL_UPDATES_FORMAT {
-            return None;
-        }
+    ) -> ModelUpdateStatus {
         if let Some(reason) = self.rollback_pause_reason() {
             // The rollback also holds up the full run with which erased users leave a chain of incremental versions.
             let full_run_due_ms = self.live_model().and_then(RegisteredModel::full_run_due_ms);
             let is_outdated = accepted_events.is_some() && full_run_due_ms.is_some_and(|due_ms| due_ms <= now_ms);
             let mode = ModelUpdateMode::Paused;
-            return Some(ModelUpdateStatus { mode, reason: Some(reason), is_job_due: false, is_outdated });
+            return ModelUpdateStatus { mode, reason: Some(reason), is_job_due: false, is_outdated };
         }
         let is_scheduled = self.schedules.values().any(|state| state.schedule.settings.activate);
         if !is_scheduled && let Some(reason) = self.pause_reason() {
             let mode = ModelUpdateMode::Paused;
-            return Some(ModelUpdateStatus { mode, reason: Some(reason), is_job_due: false, is_outdated: false });
+            return ModelUpdateStatus { mode, reason: Some(reason), is_job_due: false, is_outdated: false };
         }
 
         let live = self.live_model();
@@ -164,7 +158,7 @@ impl CollectionState {
             (None, None) => None,
         };
         let mode = if is_scheduled { ModelUpdateMode::Scheduled } else { ModelUpdateMode::Daily };
-        Some(ModelUpdateStatus { mode, reason, is_job_due, is_outdated: is_old && needs_update && has_obstacle })
+        ModelUpdateStatus { mode, reason, is_job_due, is_outdated: is_old && needs_update && has_obstacle }
     }
 
     /// Returns when a version was trained. If a wrong clock has dated it in the future, the last credible time before

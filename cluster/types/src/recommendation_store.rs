@@ -22,7 +22,7 @@ pub struct StoredRecommendation {
     /// `None` unless the click model ranked the list.
     #[serde(with = "FieldSince34::<7>")]
     pub prediction: Option<ClickPrediction>,
-    /// The request's context, from which the ranker learns. It is empty in the records of release 0.1.0.
+    /// The request's context, from which the ranker learns.
     #[serde(with = "FieldSince34::<8>")]
     pub context: RequestContext,
 }

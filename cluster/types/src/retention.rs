@@ -15,10 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The longest retention period in days: a hundred years.
 pub const MAX_KEEP_DAYS: u32 = 36_500;
 
-/// The first format with the automatic expiry, partial purges, and heartbeats that forecast a full disk and count
-/// removed events.
-pub const AUTOMATIC_EXPIRY_FORMAT: u8 = 35;
-
 /// The lifetime of the cookie in which the script tag keeps a visitor's id.
 const VISITOR_KEEP_MS: i64 = 180 * DAY_MS;
 
@@ -118,9 +114,9 @@ impl AutomaticExpiry {
 }
 
 impl Schema {
-    /// Returns the schema with which a collection begins in a cluster of this format.
-    pub fn for_new_collection(format: u8) -> Schema {
-        Schema { has_automatic_expiry: format >= AUTOMATIC_EXPIRY_FORMAT, ..Schema::default() }
+    /// Returns the schema with which a collection begins.
+    pub fn for_new_collection() -> Schema {
+        Schema { has_automatic_expiry: true, ..Schema::default() }
     }
 
     /// Returns true if this is still the schema with which its collection began.
@@ -281,7 +277,7 @@ mod tests {
     #[test]
     fn impressions_expire_automatically_only_while_they_mean_nothing_else() {
         assert_eq!(AutomaticExpiry::from_schema(&Schema::default()), None);
-        let mut schema = Schema::for_new_collection(AUTOMATIC_EXPIRY_FORMAT);
+        let mut schema = Schema::for_new_collection();
         schema.types.insert("view".into(), EventType::new(FeedbackKind::Impression, HidePolicy::Never));
         schema.types.insert("exposure".into(), EventType::new(FeedbackKind::Impression, HidePolicy::Always));
         let expiry = AutomaticExpiry::from_schema(&schema).unwrap();
@@ -293,7 +289,7 @@ mod tests {
 
     #[test]
     fn an_automatic_pass_finishes_before_that_of_a_newer_purge_begins() {
-        let automatic = AutomaticExpiry::from_schema(&Schema::for_new_collection(AUTOMATIC_EXPIRY_FORMAT));
+        let automatic = AutomaticExpiry::from_schema(&Schema::for_new_collection());
         let mut stored = ExpiryProgress { pass: ExpiryPass { automatic, ..pass(0) }, next_slot: 7, finished_purge: 3 };
         let newer = ExpiryPass { purge: 5, ..stored.pass.clone() };
         assert_eq!(ExpiryProgress::due(Some(stored.clone()), newer.clone()), Some(stored.clone()));
@@ -303,7 +299,7 @@ mod tests {
 
     #[test]
     fn only_ending_a_protection_from_the_automatic_expiry_changes_the_retention() {
-        let plain = Schema::for_new_collection(AUTOMATIC_EXPIRY_FORMAT);
+        let plain = Schema::for_new_collection();
         let without_types = Schema { types: BTreeMap::new(), ..plain.clone() };
         assert!(!plain.changes_retention_of(&without_types));
         assert!(!without_types.changes_retention_of(&plain));

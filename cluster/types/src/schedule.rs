@@ -1,6 +1,5 @@
 //! Training schedules, which queue a job at an interval or after a number of new events.
 
-use crate::collection::CollectionState;
 use crate::error::{Error, Result};
 use crate::training::TrainSettings;
 use serde::{Deserialize, Serialize};
@@ -9,8 +8,6 @@ use serde::{Deserialize, Serialize};
 pub const MAX_SCHEDULES: usize = 100;
 /// The metric with the number of events that the collection had accepted when a version's job read them.
 pub const ACCEPTED_EVENTS_METRIC: &str = "accepted_events";
-/// The time after its last job at which a collection without a schedule trains again.
-const DAILY_INTERVAL_MS: i64 = 86_400_000;
 /// The maximum length of a schedule's name.
 const MAX_NAME_BYTES: usize = 64;
 /// The shortest allowed interval between two jobs of a schedule.
@@ -86,30 +83,6 @@ pub fn check_name(name: &str) -> Result<()> {
     ))
 }
 
-impl CollectionState {
-    /// Returns true if the collection has no schedule, and is to train at `now_ms` provided that it has new events.
-    ///
-    /// This is the rule of format 34, which must not change because log entries are applied with it. Later formats use
-    /// [`CollectionState::model_update_status`].
-    pub fn is_daily_training_due(&self, now_ms: i64) -> bool {
-        let (Some(live), Some(model)) = (self.live, self.live_model()) else { return false };
-        let last_job_ms = self.jobs.values().next_back().map_or(model.created_ms, |job| job.created_ms);
-        !self.schema.is_daily_training_off
-            && self.schedules.is_empty()
-            && model.settings.upload_id().is_none()
-            && now_ms.saturating_sub(last_job_ms) >= DAILY_INTERVAL_MS
-            && live.auto_activate_above <= live.version
-            && self.requested_rollback_target().is_none()
-            && self.running_experiments().next().is_none()
-            && self.jobs.values().all(|job| job.state.is_finished())
-    }
-
-    /// Returns false if a version has read all `accepted_events` of the collection.
-    pub fn has_untrained_events(&self, accepted_events: u64) -> bool {
-        !self.models.values().any(|model| model.metrics.get(ACCEPTED_EVENTS_METRIC) == Some(&(accepted_events as f64)))
-    }
-}
-
 impl ScheduleState {
     /// Returns true if the next job is due. `events` is the total number of events that the cluster has accepted, if
     /// known.
@@ -174,7 +147,7 @@ mod tests {
             // The time and the event count can both decrease: after a clock is set back, and after a shard is recovered
             // from an older replica.
             (0, Some(0), false),
-            (-DAILY_INTERVAL_MS, None, true),
+            (-crate::DAY_MS, None, true),
         ] {
             assert_eq!(scheduled.is_due(now_ms, events), is_due, "{now_ms} {events:?}");
         }

@@ -57,8 +57,8 @@ pub struct ShardId {
     pub index: u16,
 }
 
-/// Integers are encoded with a variable length, so a shard of the default collection has the bytes of release 0.1.0,
-/// and messages about other shards stay in the packed layout.
+/// Integers are encoded with a variable length, so a shard of the default collection has the bytes of a plain keyspace
+/// and index, and messages about other shards stay in the packed layout.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "ShardId")]
 struct EncodedShardId {

@@ -8,7 +8,7 @@ mod feature;
 
 pub use feature::Feature;
 
-use crate::codec::{FORMAT_VERSION, MIN_CLUSTER_FORMAT, check_min_cluster_format, format_of, unsupported_format_error};
+use crate::codec::{FORMAT_VERSION, MIN_PEER_FORMAT, format_of, unsupported_format_error};
 use crate::error::{Error, ErrorKind, Result};
 use crate::id::NodeId;
 use crate::limits::MAX_NAME_BYTES;
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Identifies a binary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BuildInfo {
-    /// The release, such as `0.1.0`.
+    /// The release, such as `1.2.0`.
     pub version: String,
     /// The abbreviated hash of the Git commit, or `unknown`.
     pub commit: String,
@@ -67,7 +67,7 @@ pub struct UpgradeState {
 impl ClusterMetadata {
     /// Returns the newest format in which members may write records and messages.
     pub fn format(&self) -> u8 {
-        self.upgrade.finalized_format.unwrap_or(MIN_CLUSTER_FORMAT)
+        self.upgrade.finalized_format.unwrap_or(MIN_PEER_FORMAT)
     }
 
     /// Returns false for the state of a new cluster, until its first leader has set the format.
@@ -75,15 +75,21 @@ impl ClusterMetadata {
         self.upgrade.finalized_format.is_some()
     }
 
+    /// Returns true while the cluster may have members that cannot read what this binary writes. No node serves then.
+    /// The coordinators end this by raising the format to [`MIN_PEER_FORMAT`].
+    pub fn is_too_old_to_serve(&self) -> bool {
+        self.format() < MIN_PEER_FORMAT
+    }
+
     /// Checks that this binary may be a member of the cluster.
     ///
     /// # Errors
-    /// `Unsupported` if the cluster has been finalized at a newer format than this binary's, or has that of 0.1.0.
+    /// `Unsupported` if the cluster has been finalized at a newer format than this binary's, or its data is too old.
     pub fn check_format_is_supported(&self) -> Result<()> {
         if self.format() > FORMAT_VERSION {
             return Err(unsupported_format_error("the cluster, whose upgrade is finalized,", self.format().into()));
         }
-        check_min_cluster_format("the cluster metadata", self.format().into())
+        crate::legacy::check_data_format("the cluster metadata", self.format().into())
     }
 
     /// Returns the binary that a member last reported.

@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The first format in which models have associations, and searches a [`VariantContext`].
-pub const VARIANT_FIT_FORMAT: u8 = 35;
 /// The metric with a version's number of associations. It is absent if there are none.
 pub const ASSOCIATIONS_METRIC: &str = "variant_associations";
 /// The number of a page's items, and of a customer's purchases, whose associations a search reads.

@@ -16,7 +16,6 @@ use docent_types::collection::{
 use docent_types::metadata::{ClusterMetadata, JobState, ShardPlacement};
 use docent_types::placement::NodeState;
 use docent_types::purge::ReplicaPurgeState;
-use docent_types::schema::Schema;
 use docent_types::{CollectionId, Error, Keyspace, Result};
 use std::sync::Arc;
 
@@ -46,7 +45,7 @@ impl CoordinatorState {
                     limits,
                     created_ms: now_ms,
                     purges_before_creation,
-                    schema: Arc::new(Schema::for_new_collection(self.metadata.format())),
+                    schema: Arc::new(super::legacy::initial_schema(&self.metadata)),
                     ..Default::default()
                 };
                 self.create_collection(index, new, user_shards, item_shards)

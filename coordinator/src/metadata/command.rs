@@ -254,7 +254,7 @@ pub enum CoordinatorCommand {
     QueueDailyJob { now_ms: i64 },
     /// Replaces a collection's serving groups. The ids of new replicas are derived from this entry's log index.
     SetServingPlan { collection: CollectionId, plan: ServingPlan },
-    /// Like `ChangeScenarios`, and keeps what it replaces. That command keeps nothing, because entries of 0.1.0 must
+    /// Like `ChangeScenarios`, and keeps what it replaces. That command keeps nothing, because its entries must
     /// have the same effect on a replica that replays them as on one that has applied them.
     EditScenarios { edit: ScenarioEdit, now_ms: i64 },
     /// Retires the held-back versions that are older than the live one.
@@ -272,6 +272,8 @@ pub enum CoordinatorCommand {
     ActivateIfLive { version: u64, if_live: u64 },
     /// Records the machine on which a member runs.
     RecordMachine { member: NodeId, machine: String },
+    /// Raises the format of a cluster that is too old for its nodes to serve. Has no effect on a newer one.
+    RaiseFormat(u8),
 }
 
 impl CoordinatorCommand {

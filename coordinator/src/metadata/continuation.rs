@@ -4,8 +4,8 @@ use super::jobs::{MAX_FAILED_ATTEMPTS, can_queue_job};
 use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_found};
 use docent_types::Error;
 use docent_types::collection::CollectionState;
-use docent_types::metadata::{ModelState, RegisteredModel, TrainingJob};
-use docent_types::model_updates::{MODEL_UPDATES_FORMAT, is_in_future};
+use docent_types::metadata::{ClusterMetadata, ModelState, RegisteredModel, TrainingJob};
+use docent_types::model_updates::is_in_future;
 use docent_types::training::TrainSettings;
 use docent_types::upgrade::Feature;
 
@@ -60,7 +60,7 @@ impl CollectionEditor<'_> {
     /// Returns the live version, or the reason why the job cannot continue from it.
     fn live_parent_for(&self, job: &TrainingJob) -> Result<&RegisteredModel, String> {
         let live = self.collection.live_model().ok_or("no version is live")?;
-        if is_misdated(self.cluster.format(), live.full_run_ms, job.created_ms) {
+        if is_misdated(self.cluster, live.full_run_ms, job.created_ms) {
             return Err(format!("version {} goes back to a full run that is dated in the future", live.version));
         }
         // There is no clock here, so the later of two recorded times stands in for it. If that lets a chain grow beyond
@@ -83,7 +83,7 @@ impl CollectionEditor<'_> {
 
     /// Queues the full run that replaces an expired live version, with the settings that its job had asked for.
     pub(super) fn queue_full_run(&mut self, now_ms: i64) -> ApplyResult {
-        let Some(live) = expired_live_version(&self.collection, self.cluster.format(), now_ms) else {
+        let Some(live) = expired_live_version(&self.collection, self.cluster, now_ms) else {
             return Err(conflict("no full run is due"));
         };
         if self.cluster.supports(Feature::LastingRollbacks) && self.collection.is_rolled_back() {
@@ -121,18 +121,21 @@ fn is_stored(collection: &CollectionState, version: u64) -> bool {
         || collection.live.and_then(|live| live.previous) == Some(version)
 }
 
-/// Returns true if a recorded time lies in the future. Older binaries trust every time, and apply the same log until
-/// the upgrade is finalized.
-fn is_misdated(format: u8, time_ms: i64, now_ms: i64) -> bool {
-    format >= MODEL_UPDATES_FORMAT && is_in_future(time_ms, now_ms)
+/// Returns true if a recorded time lies in the future.
+fn is_misdated(cluster: &ClusterMetadata, time_ms: i64, now_ms: i64) -> bool {
+    !super::legacy::has_old_effects(cluster) && is_in_future(time_ms, now_ms)
 }
 
 /// Returns the live version if a full run should be queued to replace it: its chain is too old at `now_ms`, and no full
 /// run is under way or was tried recently.
-pub(crate) fn expired_live_version(collection: &CollectionState, format: u8, now_ms: i64) -> Option<&RegisteredModel> {
+pub(crate) fn expired_live_version<'a>(
+    collection: &'a CollectionState,
+    cluster: &ClusterMetadata,
+    now_ms: i64,
+) -> Option<&'a RegisteredModel> {
     let live = collection.live_model()?;
     let mut due_ms = live.full_run_due_ms()?;
-    if is_misdated(format, live.full_run_ms, now_ms) {
+    if is_misdated(cluster, live.full_run_ms, now_ms) {
         due_ms = i64::MIN;
     }
     if now_ms < due_ms {
@@ -142,7 +145,7 @@ pub(crate) fn expired_live_version(collection: &CollectionState, format: u8, now
     let is_current_full_run = |job: &TrainingJob| {
         let is_full_run = !job.settings.algorithm.is_warm_start() || job.full_run_reason.is_some();
         let can_go_live = job.settings.activate && job.settings.imports == live.settings.imports;
-        let is_recent = job.created_ms >= recent_ms && !is_misdated(format, job.created_ms, now_ms);
+        let is_recent = job.created_ms >= recent_ms && !is_misdated(cluster, job.created_ms, now_ms);
         is_full_run && can_go_live && (!job.state.is_finished() || is_recent)
     };
     let is_being_replaced =

@@ -4,7 +4,6 @@
 
 use super::models::model_state_name;
 use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_bootstrapped, not_found};
-use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::experiment::results::{ExperimentCounts, HistoryPoint, push_history_point};
 use docent_types::experiment::rollout::RolloutCondition;
 use docent_types::experiment::{
@@ -321,7 +320,7 @@ impl CollectionEditor<'_> {
     ) -> ApplyResult {
         let Some(experiment) = self.collection.experiment_by_id(id) else { return UNCHANGED };
         let is_newer = experiment.counts.as_ref().is_none_or(|stored| stored.counted_at_ms < counts.counted_at_ms);
-        let corrects_date = self.cluster.format() >= CLUSTER_TIME_FORMAT
+        let corrects_date = !super::legacy::has_old_effects(self.cluster)
             && experiment.counts.as_ref().is_some_and(|stored| counts.corrects_date_of(stored, experiment.started_ms));
         let is_wanted = if is_final { !experiment.is_running() } else { is_newer || corrects_date };
         if experiment.is_final || !is_wanted {

@@ -11,6 +11,7 @@
 //! | `members` | bootstrap, joins, liveness and the initial placement |
 //! | `admission` | join tokens, and the certificate authorities of rotations |
 //! | `upgrades` | the members' binaries and the cluster's format |
+//! | `legacy` | the log entries of older formats, and raising such a format |
 //! | `placement` | draining and removing nodes, and replica moves |
 //! | `splits` | the lifecycle of a shard split |
 //! | `jobs` | the lifecycle of a training job |
@@ -40,6 +41,7 @@ mod editor;
 mod experiments;
 mod imports;
 mod jobs;
+pub(crate) mod legacy;
 mod members;
 mod model_uploads;
 mod models;
@@ -137,6 +139,7 @@ impl CoordinatorState {
             CoordinatorCommand::RecordBuild { member, build } => Ok(self.record_build(member, build)),
             CoordinatorCommand::RecordMachine { member, machine } => Ok(self.record_machine(member, machine)),
             CoordinatorCommand::InitializeFormat(format) => Ok(self.initialize_format(format)),
+            CoordinatorCommand::RaiseFormat(format) => Ok(self.raise_format(format)),
             CoordinatorCommand::FinalizeUpgrade => self.finalize_upgrade(),
             CoordinatorCommand::RevokeJoinToken(id) => self.revoke_join_token(id),
             CoordinatorCommand::IntroduceAuthority(authority) => self.introduce_authority(authority),

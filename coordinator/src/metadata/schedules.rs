@@ -1,14 +1,13 @@
 //! Recurring training. The planner decides when a job is due; this module ensures that each run is queued once.
 
-use super::continuation::retraining_settings;
 use super::experiments::check_schedule_stays_apart;
 use super::jobs::{can_queue_job, job_state_name as state_name};
+use super::legacy::has_old_effects;
 use super::studies::is_job_finished;
 use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_bootstrapped, not_found};
 use docent_types::Error;
 use docent_types::collection::CollectionState;
 use docent_types::experiment::ExperimentDefinition;
-use docent_types::model_updates::MODEL_UPDATES_FORMAT;
 use docent_types::schedule::{MAX_SCHEDULES, ScheduleState, TrainingSchedule};
 use docent_types::training::TrainSettings;
 use docent_types::upgrade::Feature;
@@ -52,17 +51,6 @@ impl CollectionEditor<'_> {
         Ok(CommandEffect::Changed(CommandOutput::Done))
     }
 
-    pub(super) fn queue_daily_job(&mut self, now_ms: i64) -> ApplyResult {
-        let Some(live) = self.collection.live_model().filter(|_| self.collection.is_daily_training_due(now_ms)) else {
-            return Err(conflict("no daily job is due"));
-        };
-        // A team that approves each version itself keeps doing so.
-        self.queue_job(TrainSettings { activate: live.settings.activate, ..retraining_settings(live) }, now_ms)?;
-        let job = self.job_mut(self.last_job_id)?;
-        job.is_daily = true;
-        Ok(CommandEffect::Changed(CommandOutput::Job(Box::new(job.clone()))))
-    }
-
     pub(super) fn queue_model_update(
         &mut self,
         settings: TrainSettings,
@@ -90,10 +78,9 @@ impl CollectionEditor<'_> {
         CommandEffect::Changed(CommandOutput::Done)
     }
 
-    /// Records whether a rollback chose the live version. The format is part of the replicated state, so all replicas
-    /// begin to record this at the same entry, which no older binary applies.
+    /// Records whether a rollback chose the live version.
     pub(super) fn set_rolled_back(&mut self, is_rolled_back: bool) {
-        if self.cluster.format() >= MODEL_UPDATES_FORMAT {
+        if !has_old_effects(self.cluster) {
             self.collection_mut().model_updates.is_rolled_back = Some(is_rolled_back);
         }
         self.collection_mut().model_updates.last_held_job = 0;
@@ -113,7 +100,7 @@ impl CollectionEditor<'_> {
 
     /// Keeps the schedules of a removed experiment's arms from pausing the daily job.
     pub(super) fn record_former_arm_schedules(&mut self, removed: &ExperimentDefinition) {
-        if self.cluster.format() >= MODEL_UPDATES_FORMAT {
+        if !has_old_effects(self.cluster) {
             let collection = self.collection_mut();
             let followed = collection.schedules.keys().filter(|name| removed.follows_schedule(name));
             collection.model_updates.former_arm_schedules.extend(followed.cloned());

@@ -56,6 +56,7 @@ impl CoordinatorCommand {
             | Self::RecordMachine { .. }
             | Self::InitializeFormat(_)
             | Self::FinalizeUpgrade
+            | Self::RaiseFormat(_)
             | Self::RevokeJoinToken(_)
             | Self::IntroduceAuthority(_)
             | Self::RetireAuthority(_)

@@ -2,7 +2,6 @@
 
 use super::{ApplyResult, CommandEffect, CommandOutput, CoordinatorState, conflict};
 use docent_types::NodeId;
-use docent_types::schema::Schema;
 use docent_types::upgrade::BuildInfo;
 use std::sync::Arc;
 
@@ -25,7 +24,8 @@ impl CoordinatorState {
         let metadata = self.metadata_mut();
         metadata.upgrade.finalized_format = Some(format);
         if metadata.collections.default_collection().schema.is_initial() {
-            metadata.collections.default_collection_mut().schema = Arc::new(Schema::for_new_collection(format));
+            let schema = super::legacy::initial_schema(metadata);
+            metadata.collections.default_collection_mut().schema = Arc::new(schema);
         }
         CommandEffect::Changed(CommandOutput::Done)
     }

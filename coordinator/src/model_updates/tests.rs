@@ -5,9 +5,11 @@ use crate::metadata::property_tests::{MetadataFixture, trained_model};
 use crate::metadata::{CommandOutput, JobAttempt};
 use crate::planner::tests::{policy, start_experiment};
 use docent_types::backup::{BackupReport, ClusterLineage};
+use docent_types::codec::MIN_PEER_FORMAT;
 use docent_types::experiment::{ArmModel, ExperimentChange};
 use docent_types::import::ImportEntry;
-use docent_types::model_updates::{MODEL_UPDATES_FORMAT, ModelUpdateMode};
+use docent_types::legacy::MIN_DATA_FORMAT;
+use docent_types::model_updates::ModelUpdateMode;
 use docent_types::schedule::{ACCEPTED_EVENTS_METRIC, TrainingSchedule};
 use docent_types::training::TrainSettings;
 use docent_types::upgrade::Feature;
@@ -30,7 +32,7 @@ impl ModelUpdateFixture {
 
     /// Version 1 went live at hour 0, and an event has arrived since.
     fn with_live_version() -> ModelUpdateFixture {
-        let mut fixture = ModelUpdateFixture::with_format(MODEL_UPDATES_FORMAT);
+        let mut fixture = ModelUpdateFixture::with_format(MIN_PEER_FORMAT);
         fixture.train(true, 0);
         fixture.event_count += 1;
         fixture
@@ -58,7 +60,7 @@ impl ModelUpdateFixture {
     }
 
     fn mode(&self) -> ModelUpdateMode {
-        self.log.collection().model_update_status(self.log.state.metadata(), None, 0).unwrap().mode
+        self.log.collection().model_update_status(self.log.state.metadata(), None, 0).mode
     }
 
     fn start_job(&mut self) -> JobAttempt {
@@ -136,7 +138,7 @@ impl ModelUpdateFixture {
 
 #[test]
 fn the_first_job_starts_a_day_after_the_first_events_and_is_retried_with_back_off() {
-    let mut fixture = ModelUpdateFixture::with_format(MODEL_UPDATES_FORMAT);
+    let mut fixture = ModelUpdateFixture::with_format(MIN_PEER_FORMAT);
     assert_eq!(fixture.due(50), None);
     fixture.event_count = 1;
     assert!(!fixture.plan(100));
@@ -229,7 +231,7 @@ fn only_a_rollback_pauses_updates_and_it_survives_a_restore() {
     assert_eq!((fixture.due(YEAR), fixture.problem(YEAR)), (None, None));
 
     let records = fixture.log.collection().serving_records(fixture.log.state.metadata(), 0);
-    let mut restored = ModelUpdateFixture::with_format(MODEL_UPDATES_FORMAT);
+    let mut restored = ModelUpdateFixture::with_format(MIN_PEER_FORMAT);
     let report = BackupReport::restoring(ClusterLineage::new(ClusterId(7)));
     restored.log.expect_ok(CoordinatorCommand::RecordBackupReport(report));
     restored.log.expect_ok(CoordinatorCommand::RestoreServingRecord(records[0].clone()));
@@ -278,28 +280,31 @@ fn a_job_under_a_wrong_clock_neither_stops_updates_nor_leaves_a_wrong_age() {
 }
 
 #[test]
-fn the_former_rules_hold_until_the_upgrade_is_finalized() {
-    let mut fixture = ModelUpdateFixture::with_format(MODEL_UPDATES_FORMAT - 1);
-    fixture.event_count = 1;
-    assert_eq!(fixture.due(0), None);
+fn the_entries_of_an_old_log_keep_their_effect_until_the_format_is_raised() {
+    let mut fixture = ModelUpdateFixture::with_format(MIN_DATA_FORMAT);
     fixture.train(false, 0);
     fixture.log.expect_ok(CoordinatorCommand::ActivateManually(1));
-    fixture.event_count += 1;
-    assert!(fixture.plan(24));
+    assert!(fixture.log.apply(CoordinatorCommand::QueueDailyJob { now_ms: 23 * HOUR_MS }).is_err());
+    fixture.log.expect_ok(CoordinatorCommand::QueueDailyJob { now_ms: 24 * HOUR_MS });
     assert!(!fixture.log.collection().jobs[&2].settings.activate);
     assert_eq!(fixture.log.collection().model_updates, Default::default());
+
+    fixture.fail_job();
+    fixture.log.expect_ok(CoordinatorCommand::RaiseFormat(MIN_PEER_FORMAT));
+    fixture.train(true, 48);
+    assert_eq!(fixture.log.collection().model_updates.is_rolled_back, Some(false));
 }
 
 #[test]
 fn a_schedule_waits_after_a_rollback_until_an_operator_activates_or_trains() {
-    for format in [MODEL_UPDATES_FORMAT, Feature::LastingRollbacks.format()] {
+    for format in [MIN_PEER_FORMAT, Feature::LastingRollbacks.format()] {
         let mut fixture = ModelUpdateFixture::with_two_versions(format);
         fixture.log.expect_ok(CoordinatorCommand::Rollback);
         fixture.run_scheduled_job();
         fixture.run_scheduled_job();
         assert_eq!((fixture.live_version(), fixture.mode()), (1, ModelUpdateMode::Paused));
         assert!(fixture.log.collection().rollback_pause_reason().unwrap().contains("schedule often"));
-        assert_eq!(fixture.log.collection().model_updates.last_held_job == 0, format == MODEL_UPDATES_FORMAT);
+        assert_eq!(fixture.log.collection().model_updates.last_held_job == 0, format == MIN_PEER_FORMAT);
 
         fixture.log.expect_ok(CoordinatorCommand::ActivateManually(4));
         fixture.run_scheduled_job();
@@ -326,7 +331,7 @@ fn no_job_that_was_under_way_undoes_a_rollback_unannounced() {
     }
     assert_eq!(fixture.live_version(), 1);
 
-    let mut upgrading = ModelUpdateFixture::with_two_versions(MODEL_UPDATES_FORMAT);
+    let mut upgrading = ModelUpdateFixture::with_two_versions(MIN_PEER_FORMAT);
     upgrading.log.expect_ok(queue_job);
     upgrading.log.expect_ok(CoordinatorCommand::Rollback);
     assert!(upgrading.log.collection().rollback_pause_reason().unwrap().contains("job 3 will go live"));

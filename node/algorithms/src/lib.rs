@@ -9,6 +9,7 @@
 //! | [`items`] | the items of one shard, with the metadata and the like counts that all channels share |
 //! | `windows` | the counts of likes in the time windows that a schema declares |
 //! | [`part`] | the file formats of models |
+//! | `legacy` | the model parts of earlier releases |
 //!
 //! A module uses only those below it in this table.
 //!
@@ -18,6 +19,7 @@
 pub mod channels;
 pub mod composite;
 pub mod items;
+mod legacy;
 pub mod part;
 pub mod presets;
 pub mod ranker;

@@ -12,7 +12,7 @@
 //!
 //! *Whole terms* (words, labels and the axes of embeddings) come first, and then *fragments* of words. A term that is not
 //! in the vocabulary is *unknown*, and gets a large number from its hash, so that words which first appear after the
-//! training match each other. The models of 0.1.0 have only whole terms.
+//! training match each other. A model without the extension has only whole terms.
 //!
 //! # Champion lists
 //!
@@ -158,7 +158,7 @@ pub struct Vocabulary {
     centroids: Vec<Vec<f32>>,
     /// The mean norm of the trained rows, to which cold-start vectors are scaled.
     row_norm: f32,
-    /// `None` in a model of 0.1.0. The layout of this struct is released, so the caller stores the extension separately.
+    /// `None` in a model of whole terms. The layout of this struct is released, so the caller stores the extension separately.
     #[serde(skip)]
     pub extension: Option<VocabularyExtension>,
     #[serde(skip)]
@@ -592,7 +592,7 @@ mod tests {
     fn a_new_item_lands_among_the_items_that_share_its_rare_terms() {
         let terms: Vec<TermFrequencies> =
             (0..20).map(|item| vec![(item % 2, 1.0), (7, 1.0), (100 + item, 1.0)]).collect();
-        // Without the extension, as in a model of 0.1.0, unknown terms match nothing.
+        // Without the extension, unknown terms match nothing.
         let vocabulary = Vocabulary { extension: None, ..fit(&terms, u32::MAX) };
         let new = vocabulary.vector(&vec![(1, 1.0), (7, 1.0), (100, 1.0)]);
         let [dissimilar, similar] =

@@ -7,7 +7,7 @@ use crate::rerankers::{self, RerankOptions, RerankRequirements};
 use crate::session::SessionToken;
 use crate::stages::assign::{ArmAssignment, PageModel};
 use docent_proto::convert::query::DEFAULT_PAGE_SIZE;
-use docent_proto::internal::shard::{PENDING_EVENTS_FORMAT, ReasonOptions};
+use docent_proto::internal::shard::ReasonOptions;
 use docent_rules::cursor::PageCursor;
 use docent_rules::filter::ItemFilter;
 use docent_rules::grammar::ParseContext;
@@ -285,11 +285,8 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         (vector.len() == usize::from(set.dim)).then(|| vector.clone())
     }
 
-    /// Returns the pending events for the user's shard. There are none until the upgrade is finalized.
+    /// Returns the pending events for the user's shard.
     pub(crate) fn pending_signals(&self) -> Vec<EventSignal> {
-        if self.backend.metadata().format() < PENDING_EVENTS_FORMAT {
-            return Vec::new();
-        }
         let signals = crate::basket::signals(&self.request.pending_events, self.schema(), self.request_time_ms());
         signals.map(|signal| signal.to_event_signal(self.schema())).collect()
     }

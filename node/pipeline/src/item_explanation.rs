@@ -14,7 +14,7 @@ use crate::stages::load_user::load_user;
 use crate::stages::retrieve::{ScanRequest, repeats, retrieve_candidates, scan_item_shards};
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::shard::{
-    HIDING_EVENT_FORMAT, PopularitySearch, RetrievalSource, ShardRequest, ShardResponse, unexpected_shard_response,
+    PopularitySearch, RetrievalSource, ShardRequest, ShardResponse, unexpected_shard_response,
 };
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_rules::page::PageBuilder;
@@ -143,7 +143,6 @@ async fn read_hiding_event(
     item_id: &ItemId,
 ) -> Result<Option<HidingEvent>> {
     let Some(user) = &query.user.resolved else { return Ok(None) };
-    context.backend.metadata().require_format(HIDING_EVENT_FORMAT, "naming the event")?;
     let request =
         ShardRequest::FindHidingEvent { shard: user.shard, user_id: user.id.clone(), item_id: item_id.clone() };
     match context.backend.read_from_leader(user.shard, &request, context.partial_deadline(50)).await? {

@@ -249,7 +249,7 @@ impl ReferenceValues<'_> {
             (ItemField::Literal(text), None) => BTreeSet::from([text.clone()]),
             (_, None) => return Ok(ItemFilter::new(operand, predicate)),
         };
-        // Filters of 0.1.0 may mean an attribute that is called `item.NAME`. In any other catalog, no item passes.
+        // A stored filter may mean an attribute that is called `item.NAME`. In any other catalog, no item passes.
         if let ItemField::ViewedItem(name) = &clause.operand.field
             && texts.is_empty()
         {

@@ -15,7 +15,7 @@ use docent_types::collection::CollectionState;
 use docent_types::command::UserCommand;
 use docent_types::experiment::results::ExperimentCounts;
 use docent_types::experiment::traffic::TrafficSample;
-use docent_types::experiment::{CountRequest, EARLIER_OUTCOME_FORMAT, ExperimentId};
+use docent_types::experiment::{CountRequest, ExperimentId};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
 use docent_types::{CollectionId, ItemId, Keyspace, Result, codec};
@@ -61,7 +61,6 @@ struct CachedExperimentCounts {
 /// Counts experiments on the shards that this node leads.
 pub(crate) struct ExperimentCounter<'a> {
     schema: Arc<Schema>,
-    has_covariates: bool,
     product_directories: &'a ProductDirectories,
     clock: Arc<dyn Clock>,
     threads: BlockingExecutor,
@@ -70,14 +69,7 @@ pub(crate) struct ExperimentCounter<'a> {
 impl<'a> ExperimentCounter<'a> {
     pub(crate) fn new(collection: &'a LocalCollection, clock: Arc<dyn Clock>, threads: BlockingExecutor) -> Self {
         let schema = collection.state().schema.clone();
-        let has_covariates = collection.cluster_metadata.borrow().format() >= EARLIER_OUTCOME_FORMAT;
-        ExperimentCounter {
-            schema,
-            has_covariates,
-            product_directories: &collection.product_directories,
-            clock,
-            threads,
-        }
+        ExperimentCounter { schema, product_directories: &collection.product_directories, clock, threads }
     }
 
     /// Returns a sample of a shard's recent traffic. Its size is limited, so it needs neither a budget nor a cache.
@@ -88,13 +80,13 @@ impl<'a> ExperimentCounter<'a> {
         request: CountRequest,
         deadline: Deadline,
     ) -> Result<TrafficSample> {
-        let ExperimentCounter { schema, has_covariates, product_directories, clock, threads } = self;
+        let ExperimentCounter { schema, product_directories, clock, threads } = self;
         let product_id = product_lookup(&schema, product_directories, deadline).await?;
         let counted_at_ms = clock.now_ms();
         let slots = replica.slots;
         read_blocking_at_leader(replica, threads, deadline, move |view| {
             let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &product_id };
-            sample_traffic(&users.machine, view, slots, context, has_covariates)
+            sample_traffic(&users.machine, view, slots, context)
         })
         .await
     }

@@ -16,7 +16,6 @@ use docent_serving::shard_popularity::{
     CountBaseline, CountInput, CountReason, CountRules, CountedProducts, ShardPopularity,
 };
 use docent_shard::ApplyEffects;
-use docent_types::goal::{EventTypeRoles, GOAL_COUNTS_FORMAT};
 use docent_types::{Error, ErrorKind, Result, UserId};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -88,7 +87,7 @@ impl PopularityCounter {
         let mut budget_used_until = deadline.run_with_timeout("waiting for earlier popularity counts", lock).await?;
 
         let schema = collection.state().schema.clone();
-        let roles = event_roles(collection);
+        let roles = collection.state().event_roles();
         let layout = BucketLayout::at(self.clock.now_ms());
         let products = self.current_products(collection, &mut budget_used_until);
         let input = CountInput {
@@ -161,7 +160,7 @@ impl PopularityCounter {
         let input = CountInput {
             change_index: users.changes.last_change_index(),
             schema_revision: state.schema.revision,
-            roles_hash: hash_of(&event_roles(collection)),
+            roles_hash: hash_of(&collection.state().event_roles()),
             products_generation: products.generation,
             layout: BucketLayout::at(self.clock.now_ms()),
         };
@@ -218,12 +217,6 @@ impl PopularityCounter {
             .await?;
         Ok(current)
     }
-}
-
-fn event_roles(collection: &LocalCollection) -> EventTypeRoles {
-    let mut roles = collection.state().event_roles();
-    roles.can_count_goals = collection.cluster_metadata.borrow().format() >= GOAL_COUNTS_FORMAT;
-    roles
 }
 
 fn hash_of(value: &impl Hash) -> u64 {

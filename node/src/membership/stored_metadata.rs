@@ -31,12 +31,12 @@ fn collection_key(id: CollectionId) -> String {
 /// Returns the cluster metadata that this node last stored, which is empty if the node is new.
 ///
 /// # Errors
-/// `Unsupported` if release 0.1.0 or a newer binary stored it, and `Corrupt` if a record is missing.
+/// `Unsupported` if its format is too old or too new, and `Corrupt` if a record is missing.
 pub fn read_stored_metadata(meta_store: &LocalMetaStore) -> Result<ClusterMetadata> {
     let Some(encoded) = meta_store.get_encoded(CLUSTER_KEY).map_err(internal_error)? else {
         return Ok(ClusterMetadata::default());
     };
-    codec::check_min_cluster_format("this data directory", codec::format_of(&encoded).into())?;
+    docent_types::legacy::check_data_format("this data directory", codec::format_of(&encoded).into())?;
     let mut metadata: ClusterMetadata = codec::decode("the stored cluster metadata", &encoded)?;
     let manifest: MetadataManifest = read_record(meta_store, MANIFEST_KEY)?;
     metadata.index = manifest.index;

@@ -23,11 +23,10 @@ use docent_serving::models::LoadedModel;
 use docent_serving::scan_pool::ScanPool;
 use docent_shard::users::recommendation_store::UserRecommendationStore;
 use docent_types::context::{ContextFeature, RequestContext};
-use docent_types::experiment::{EARLIER_OUTCOME_FORMAT, EarlierOutcome, EnrollmentStatus, ExperimentId};
+use docent_types::experiment::{EarlierOutcome, EnrollmentStatus, ExperimentId};
 use docent_types::query::EventSignal;
 use docent_types::schema::Schema;
 use docent_types::user_vector::UserVector;
-use docent_types::variant_fit::VARIANT_FIT_FORMAT;
 use docent_types::{CollectionId, ItemId, LogPosition, NodeId, Result, UserId};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -178,11 +177,7 @@ impl UserQueryService {
             Err(error) => tracing::debug!(%error, "could not read what a user was shown"),
         }
         state.hidden = history.hidden.clone();
-        if !history.weighted_purchases.is_empty()
-            && self.collection.cluster_metadata.borrow().format() >= VARIANT_FIT_FORMAT
-        {
-            state.weighted_purchases.clone_from(&history.weighted_purchases);
-        }
+        state.weighted_purchases.clone_from(&history.weighted_purchases);
         if self.histories.limits_repeats(version) {
             state.earlier_purchases.clone_from(&history.earlier_purchases);
         }
@@ -225,8 +220,8 @@ impl UserQueryService {
         }
     }
 
-    /// Returns what a user who may be enrolled did before. It is empty until the upgrade is finalized, and for a
-    /// history that has not been loaded. Neither depends on the user's arm, so comparisons stay valid.
+    /// Returns what a user who may be enrolled did before. It is empty for a history that has not been loaded.
+    /// That does not depend on the user's arm, so comparisons stay valid.
     fn earlier_outcome(
         &self,
         users: &UserReplicaState,
@@ -234,9 +229,6 @@ impl UserQueryService {
         experiment: ExperimentId,
         schema: &Schema,
     ) -> Result<EarlierOutcome> {
-        if self.collection.cluster_metadata.borrow().format() < EARLIER_OUTCOME_FORMAT {
-            return Ok(EarlierOutcome::default());
-        }
         let collection = self.collection.state();
         let activity = users.services.get::<ActiveUsers>().current_activity(user)?;
         let Some((experiment, activity)) = collection.experiment_by_id(experiment).zip(activity) else {

@@ -34,7 +34,7 @@ use docent_types::schema::Schema;
 use docent_types::training::{
     AlgorithmRegistry, AlgorithmSettings, DatasetSize, HoldoutSplit, TrainSettings, TrainingDataLimits,
 };
-use docent_types::variant_fit::{ASSOCIATIONS_METRIC, VARIANT_FIT_FORMAT, VariantAssociations};
+use docent_types::variant_fit::{ASSOCIATIONS_METRIC, VariantAssociations};
 use docent_types::{CollectionId, Error, ErrorKind, Keyspace, LogPosition, NodeId, Result, SLOTS, Slot, SlotRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -277,7 +277,7 @@ impl JobRunner {
                 attribute,
             };
             let variants = distributor.run().await?;
-            if !variants.is_empty() && gateway.newest_metadata().format() >= VARIANT_FIT_FORMAT {
+            if !variants.is_empty() {
                 associations = distributor.find_associations(variants, planner.schema.anonymity_threshold).await?;
             }
         }

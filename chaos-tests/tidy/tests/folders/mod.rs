@@ -96,7 +96,8 @@ const HANDLER_FOLDERS: &FolderTable = &[
 ];
 
 const ALGORITHM_FOLDERS: &FolderTable = &[
-    ("part", &[]),
+    ("legacy", &[]),
+    ("part", &["legacy"]),
     ("windows", &["part"]),
     ("items", &["part", "windows"]),
     ("channels", &["part", "windows", "items"]),
@@ -109,10 +110,11 @@ const SHARD_FOLDERS: &FolderTable = &[
     ("layout", &[]),
     ("state", &["layout"]),
     ("writes", &["layout", "state"]),
-    ("lifecycle", &["layout", "state"]),
+    ("events", &["layout", "state", "writes"]),
+    ("lifecycle", &["layout", "state", "events"]),
     ("items", &["layout", "state", "writes", "lifecycle"]),
-    ("users", &["layout", "state", "writes", "lifecycle"]),
-    ("reads", &["layout", "state", "items", "users"]),
+    ("users", &["layout", "state", "writes", "events", "lifecycle"]),
+    ("reads", &["layout", "state", "writes", "events", "items", "users"]),
 ];
 
 const CRATES: &[(&str, &FolderTable)] = &[

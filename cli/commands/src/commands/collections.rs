@@ -7,8 +7,8 @@ use crate::output::{self, format_bytes, format_count, format_time};
 use docent_api::collections::{CollectionLimitsChange, parse_keep_ms};
 use docent_client::{ClusterClient, GrpcClient};
 use docent_proto::v1;
+use docent_types::Error;
 use docent_types::collection::CollectionPhase;
-use docent_types::{Error, ErrorKind};
 use std::io::IsTerminal;
 use std::str::FromStr;
 
@@ -101,15 +101,6 @@ impl<T: FromStr> FromStr for LimitValue<T> {
 
 /// Runs the subcommand.
 pub async fn run(flags: &GlobalFlags, command: CollectionsCommand) -> Result<()> {
-    match execute(flags, command).await {
-        Err(failure) if failure.error.kind == ErrorKind::Unsupported => {
-            Err(CliError::failed("the node is too old for collections").with_hint("upgrade the cluster"))
-        }
-        result => result,
-    }
-}
-
-async fn execute(flags: &GlobalFlags, command: CollectionsCommand) -> Result<()> {
     // The name is an argument of these calls. A dropped collection could not be selected.
     let cluster = flags.cluster_client()?.without_collection();
     let collection = match command {

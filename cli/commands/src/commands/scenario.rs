@@ -13,7 +13,6 @@ use std::path::PathBuf;
 #[derive(Debug, clap::Subcommand)]
 pub enum ScenarioCommand {
     /// Print all scenarios, in the form that `apply` takes
-    #[command(alias = "list")]
     Show,
     /// Create or replace the scenarios of a file, all at once; others stay as they are
     Apply {

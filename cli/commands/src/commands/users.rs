@@ -32,7 +32,6 @@ pub enum UsersCommand {
     /// Print everything that is stored about a person as one JSON document, for a data-subject access request
     Export(user_export::UserExportArgs),
     /// Erase all data stored about a user, under all of their ids, and print a receipt
-    #[command(alias = "delete")]
     Erase {
         /// The user's id
         #[arg(allow_negative_numbers = true)]

@@ -116,9 +116,5 @@ pub fn stored_name(name: &str) -> String {
 async fn send_report(cluster: &ClusterClient, mut request: v1::UpdateConnectorRequest) -> Result<()> {
     request.name = stored_name(&request.name);
     let call = cluster.call_idempotent(GrpcClient::update_connector, request);
-    match Deadline::after(REPORT_TIMEOUT).run_with_timeout("the report", call).await {
-        // A cluster watches connectors only once its upgrade from 0.2.0 is finalized.
-        Err(error) if matches!(error.kind, ErrorKind::Unsupported | ErrorKind::Conflict) => Ok(()),
-        result => result.map(drop),
-    }
+    Deadline::after(REPORT_TIMEOUT).run_with_timeout("the report", call).await.map(drop)
 }

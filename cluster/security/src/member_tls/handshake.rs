@@ -36,8 +36,7 @@ const REMOVED: u8 = 2;
 const MIN_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The reason of a refusal by a server that does not know this member's protocol.
-pub const OTHER_PROTOCOL_REFUSAL: &str = "it runs docent 0.1.0, or this is not its internal port; a cluster cannot mix \
-    0.1.0 with later releases, so stop all members before you upgrade them (docs/upgrades.md)";
+pub const OTHER_PROTOCOL_REFUSAL: &str = "it runs a release that is too old, or this is not its internal port";
 
 /// The purpose of a connection to an internal port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,23 +55,20 @@ impl ConnectionKind {
     /// The kinds that need a member certificate.
     pub const FOR_MEMBERS: [ConnectionKind; 3] = [ConnectionKind::Rpc, ConnectionKind::Training, ConnectionKind::Bulk];
 
-    /// Returns the kind's ALPN protocol id, and the one of release 0.1.0.
-    ///
-    /// A client offers only the first, because 0.1.0 would accept its calls and store what it cannot read. A server
-    /// accepts both, so that it can tell such a member why its calls are rejected.
-    fn protocols(self) -> [&'static [u8]; 2] {
+    /// Returns the kind's ALPN protocol id.
+    fn protocol(self) -> &'static [u8] {
         match self {
-            ConnectionKind::Rpc => [b"docent-rpc/2", b"docent-rpc/1"],
-            ConnectionKind::Training => [b"docent-training/2", b"docent-training/1"],
-            ConnectionKind::Bulk => [b"docent-bulk/2", b"docent-bulk/1"],
-            ConnectionKind::Join => [b"docent-join/2", b"docent-join/1"],
+            ConnectionKind::Rpc => b"docent-rpc/2",
+            ConnectionKind::Training => b"docent-training/2",
+            ConnectionKind::Bulk => b"docent-bulk/2",
+            ConnectionKind::Join => b"docent-join/2",
         }
     }
 
     fn offered_in(hello: &ClientHello<'_>) -> Option<ConnectionKind> {
         let first_protocol = hello.alpn()?.next()?;
         let mut kinds = ConnectionKind::FOR_MEMBERS.into_iter().chain([ConnectionKind::Join]);
-        kinds.find(|kind| kind.protocols().contains(&first_protocol))
+        kinds.find(|kind| kind.protocol() == first_protocol)
     }
 }
 
@@ -182,8 +178,7 @@ impl MemberTls {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_cert_resolver(Arc::new(ClientCertificateResolver(identities)));
-        let [protocol, _] = kind.protocols();
-        config.alpn_protocols = vec![protocol.to_vec()];
+        config.alpn_protocols = vec![kind.protocol().to_vec()];
         config.resumption = Resumption::disabled();
         Ok(TlsConnector::from(Arc::new(config)).connect(server_name, buffered(socket)).await?.into())
     }
@@ -208,7 +203,7 @@ impl MemberTls {
         };
         let mut config = builder.with_cert_resolver(certificate);
         config.alpn_protocols = match kind {
-            Some(kind) => kind.protocols().map(<[u8]>::to_vec).into(),
+            Some(kind) => vec![kind.protocol().to_vec()],
             None => vec![HTTP_PROTOCOL.to_vec()],
         };
         config.session_storage = Arc::new(NoServerSessionStorage {});

@@ -155,7 +155,7 @@ async fn a_joining_node_accepts_only_a_coordinator_of_the_authority_in_its_token
 }
 
 #[tokio::test]
-async fn a_member_does_not_connect_to_one_of_the_first_release() {
+async fn a_member_does_not_connect_to_one_with_another_protocol() {
     let tls = member(&ClusterSecret::generate().unwrap(), 101);
     let builder = rustls::ServerConfig::builder_with_provider(tls.provider.clone());
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();

@@ -6,7 +6,6 @@ use crate::codec::FieldSince35;
 use crate::collection::CollectionState;
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel};
-use crate::model_updates::MODEL_UPDATES_FORMAT;
 use crate::schema::Schema;
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +59,7 @@ impl CollectionState {
             live_version: self.live.map(|live| live.version),
             last_version: self.models.keys().next_back().copied().unwrap_or(0),
             last_experiment_id: self.last_experiment_id,
-            is_rolled_back: cluster.format() >= MODEL_UPDATES_FORMAT && self.is_rolled_back(),
+            is_rolled_back: self.is_rolled_back(),
         });
         // The cluster's keys are backed up with the default collection.
         for key in cluster.api_keys.values().filter(|key| key.collection.unwrap_or_default() == self.id) {

@@ -1,4 +1,4 @@
-//! The constant that release 0.1.0 wrote into keys, hashes and commands, and the adapters that keep it there.
+//! The constant that stored keys, hashes and commands contain, and the adapters that keep it there.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

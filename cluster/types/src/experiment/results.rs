@@ -16,7 +16,7 @@ pub struct PerMetric<T> {
     pub clicks: T,
     pub purchases: T,
     pub revenue: T,
-    /// It has its default value in results that release 0.1.0 recorded.
+    /// It has its default value in results that were recorded without it.
     pub total_revenue: T,
 }
 

@@ -1,7 +1,7 @@
 //! The encoded layout of [`ClusterMetadata`].
 //!
 //! It is a message whose added field 2 holds the metadata's own fields, so it is never packed. Field 1 held the metadata
-//! of release 0.1.0, which is not read. Adding a field needs no change here.
+//! of format 33, which is not read. Adding a field needs no change here.
 
 use super::{
     ClusterConfig, ClusterMember, ClusterMetadata, ModelActivation, ProgressSample, RegisteredModel, ShardPlacement,
@@ -65,7 +65,7 @@ pub struct PackedMetadata {
     backups: PackedBackupState,
 }
 
-/// Release 0.1.0 encodes the state of backups and that of the restore together.
+/// The released layout encodes the state of backups and that of the restore together.
 #[derive(Deserialize)]
 #[serde(rename = "BackupState")]
 #[allow(dead_code, reason = "it only describes a layout")]

@@ -37,7 +37,7 @@ pub struct MetadataTimeline {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataPosition {
     pub index: u64,
-    /// The id of the state's newest timeline. A state of release 0.1.0 has none.
+    /// The id of the state's newest timeline. There is none before a leader has begun one.
     pub timeline: Option<u64>,
 }
 

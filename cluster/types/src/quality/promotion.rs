@@ -13,8 +13,6 @@ use crate::model_import::ModelImportKind;
 use crate::schedule::ACCEPTED_EVENTS_METRIC;
 use crate::training::AlgorithmSettings;
 
-/// The cluster format from which jobs record [`RULES_METRIC`].
-pub const PROMOTION_RULES_FORMAT: u8 = 35;
 /// Marks the versions to which this module applies. Coordinators read verdicts while they apply commands, so those of
 /// earlier versions must not change.
 pub const RULES_METRIC: &str = "promotion.rules";

@@ -27,7 +27,7 @@ pub enum SequenceStatus {
     Dropped = 2,
     /// It was skipped because too few events have an order.
     TooFewEvents = 3,
-    /// It was skipped because the budget allowed too few epochs. Only versions that 0.1.0 trained have this status.
+    /// It was skipped because the budget allowed too few epochs. Only stored versions have this status.
     OverBudget = 4,
 }
 

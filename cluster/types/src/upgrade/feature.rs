@@ -2,8 +2,9 @@
 
 use crate::metadata::ClusterMetadata;
 
-/// A behaviour that needs a field or a variant which not every readable format has.
+/// A behaviour that needs a field or a variant which the previous release lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(serde::Deserialize))]
 pub enum Feature {
     /// Jobs mark the pairs of items that only one user has, and searches for browsers do without them.
     PublicAnonymity,
@@ -27,6 +28,12 @@ pub enum Feature {
     MachineNames,
     /// A node keeps the large records of its meta store in files of their own.
     MetaStoreFiles,
+    /// An item shard knows the slots that each import has touched.
+    ItemImportSlots,
+    /// Events are typed, and are logged and stored in blocks.
+    EventBlocks,
+    /// A shard reads a user without counting their events.
+    UserProfileReads,
 }
 
 impl Feature {
@@ -43,6 +50,9 @@ impl Feature {
             | Feature::ActionPreconditions
             | Feature::LastingRollbacks
             | Feature::MetaStoreFiles
+            | Feature::ItemImportSlots
+            | Feature::EventBlocks
+            | Feature::UserProfileReads
             | Feature::MachineNames => 36,
         }
     }
@@ -52,5 +62,21 @@ impl ClusterMetadata {
     /// Returns true if the cluster has been finalized at a format that has `feature`.
     pub fn supports(&self, feature: Feature) -> bool {
         self.format() >= feature.format()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::{FORMAT_VERSION, MIN_PEER_FORMAT};
+
+    #[test]
+    fn every_feature_is_newer_than_the_oldest_peer() {
+        assert_eq!(MIN_PEER_FORMAT + 1, FORMAT_VERSION, "raise MIN_PEER_FORMAT to the format of the last release");
+        // Decoding each index finds all variants, without a list from which one could be missing.
+        for feature in (0..u8::MAX).map_while(|index| postcard::from_bytes::<Feature>(&[index]).ok()) {
+            assert!(feature.format() > MIN_PEER_FORMAT, "every member has {feature:?}: delete it and its fallback");
+            assert!(feature.format() <= FORMAT_VERSION, "{feature:?} needs a format that does not exist");
+        }
     }
 }

@@ -182,7 +182,7 @@ fn an_expired_chain_gets_one_full_run_that_goes_live_even_if_it_measures_worse()
     let mut log = MetadataFixture::with_nodes(2);
     log.go_live_at(incremental(8), 0);
     assert!(
-        expired_live_version(log.collection(), log.state.metadata().format(), 99 * HOUR_MS).is_none(),
+        expired_live_version(log.collection(), log.state.metadata(), 99 * HOUR_MS).is_none(),
         "a full run does not expire"
     );
     log.go_live_at(incremental(8), 10 * HOUR_MS);
@@ -231,5 +231,5 @@ fn an_overdue_full_run_is_reported_and_does_not_undo_a_rollback() {
     log.expect_ok(CoordinatorCommand::Rollback);
     let now_ms = 25 * HOUR_MS;
     assert_eq!(log.apply(CoordinatorCommand::QueueFullRun { now_ms }).unwrap_err().kind, ErrorKind::Conflict);
-    assert!(log.collection().model_update_status(log.state.metadata(), Some(0), now_ms).unwrap().is_outdated);
+    assert!(log.collection().model_update_status(log.state.metadata(), Some(0), now_ms).is_outdated);
 }

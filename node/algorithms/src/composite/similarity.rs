@@ -20,8 +20,6 @@ use docent_types::query::FeatureContribution;
 use fitted::{MAX_COMPARED_FIELDS, PairFeatures, SimilarityParameters, SimilarityWeights, compared_fields};
 use serde::{Deserialize, Serialize};
 
-/// The cluster format from which jobs infer attribute types and write [`SimilarityParameters`].
-pub(super) const FITTED_SIMILARITY_FORMAT: u8 = 35;
 /// Precedes the name of a fitted parameter in a job's metrics, which carry it through checkpoints to the refit.
 pub(super) const WEIGHT_METRIC_PREFIX: &str = "similar.weight.";
 /// The name of the parameter that holds [`CatalogAtTraining::trial_pages`].
@@ -138,7 +136,7 @@ pub(super) struct SimilarityScorer {
     pub(super) fields: Vec<String>,
     /// `None` for a version that keeps the default score.
     weights: Option<SimilarityWeights>,
-    /// `None` if new items are tried on every page, as in a model of 0.2.0.
+    /// `None` if new items are tried on every page, as in a model without that parameter.
     trial_pages: Option<f32>,
     /// The number of items with each term of the vocabulary, or 0 for an axis of the embeddings.
     term_item_counts: Vec<u32>,

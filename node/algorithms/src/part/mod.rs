@@ -39,8 +39,6 @@ const KIND_GLOBAL: u8 = 1;
 const LAYOUT_ROWS: u8 = 1;
 const LAYOUT_NEIGHBOURS: u8 = 10;
 const LAYOUT_COMPOSITE: u8 = 11;
-/// The code of both kinds of part in a composite model of 0.1.0. It must not be used again.
-const RETIRED_COMPOSITE_CODE: u8 = 8;
 /// The length of the header that every part starts with.
 const HEADER_BYTES: usize = 8;
 
@@ -54,8 +52,8 @@ pub enum PartFormatError {
     /// The part was written by a newer version of Docent.
     #[error("the model part has format {found}, but this node reads only formats up to {VERSION}; upgrade this node")]
     Version { found: u8 },
-    /// The part belongs to a hybrid or a blend of release 0.1.0.
-    #[error("the model is from docent 0.1.0, which this binary cannot load; train a new version with `docent train`")]
+    /// The part belongs to a hybrid or a blend whose layout is no longer read.
+    #[error("{}", crate::legacy::RETIRED_COMPOSITE_ERROR)]
     RetiredLayout,
     /// The part belongs to an unknown algorithm, or is not the kind of part that was expected.
     #[error("the model part has an unexpected type (kind {kind}, algorithm {algorithm})")]
@@ -99,7 +97,7 @@ fn parse_header(bytes: &[u8], expected_kind: u8) -> Result<(u8, &[u8]), PartForm
     if kind != expected_kind || reserved != 0 {
         return Err(PartFormatError::Kind { kind, algorithm });
     }
-    if algorithm == RETIRED_COMPOSITE_CODE {
+    if algorithm == crate::legacy::RETIRED_COMPOSITE_CODE {
         return Err(PartFormatError::RetiredLayout);
     }
     Ok((algorithm, body))

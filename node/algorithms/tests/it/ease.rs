@@ -34,12 +34,3 @@ async fn ease_is_served_where_it_wins_and_is_the_same_on_any_workers() {
     let [before, after] = [trained, updated].map(|job| CompositeGlobal::decode(&job.global).unwrap().channels);
     assert_ne!(before.get("ease"), after.get("ease"));
 }
-
-#[tokio::test]
-async fn a_blend_does_not_name_ease_before_the_upgrade_is_finalized() {
-    let cluster = TrainingFixture::healthy(1, &TestDataset::planted(4_600, 120));
-    let plan = JobPlan { cluster_format: 34, ..weak_blend_plan(WorkerAssignment::single_node(1)) };
-    let global = CompositeGlobal::decode(&cluster.run(plan).await.unwrap().global).unwrap();
-    assert_eq!(Vec::from_iter(global.channels.names()), ["graph", "vectors", "popular"]);
-    assert_eq!(global.features, ["graph", "embeddings", "popularity"]);
-}

@@ -22,10 +22,10 @@ use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorRespons
 use docent_proto::internal::shard::unexpected_shard_response;
 use docent_types::arrivals::ConnectorUpdate;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
-use docent_types::health::EXTENDED_HEALTH_FORMAT;
 use docent_types::import::{
     ImportEntry, ItemUpdate, RejectedUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate,
 };
+use docent_types::upgrade::Feature;
 use docent_types::{Error, ErrorKind, Keyspace, Result, SLOTS, ShardId, Slot, SlotRange, UserId};
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -82,11 +82,10 @@ impl<'a> ImportHandlers<'a> {
     /// Records the report of a connector, or retires it.
     ///
     /// # Errors
-    /// `Invalid`, naming the field; `NotFound` if there is none to retire; `Conflict` until the upgrade is finalized.
+    /// `Invalid`, naming the field; `NotFound` if there is none to retire.
     pub fn update_connector(self, update: ConnectorUpdate) -> BoxFuture<'a, Result<()>> {
         let work = async move {
             update.validate()?;
-            self.gateway.newest_metadata().require_format(EXTENDED_HEALTH_FORMAT, "watching connectors")?;
             let request = CoordinatorRequest::UpdateConnector(update);
             self.gateway.coordinators().call(request, self.gateway.write_deadline()).await?;
             Ok(())
@@ -115,9 +114,11 @@ impl<'a> ImportHandlers<'a> {
             }
             let deadline = self.gateway.write_deadline();
 
+            let indexes_slots = view.cluster_metadata.supports(Feature::ItemImportSlots);
             let write = |shard, updates: Vec<ItemUpdate>| async move {
                 let has_take_down = updates.iter().any(|update| update.take_down);
-                let command = ItemCommand::ImportUpdates { updates, options, import, tracks_listing: true };
+                let command =
+                    ItemCommand::ImportUpdates { updates, options, import, tracks_listing: true, indexes_slots };
                 let WrittenItems { position, outcome, holders } =
                     ItemAccess::new(self.gateway).write_items_idempotently(shard, command, deadline).await?;
                 let ItemOutcome::Updated(outcome) = outcome else {

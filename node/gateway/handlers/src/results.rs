@@ -305,7 +305,7 @@ impl<'a> ReportBuilder<'a> {
             let events = pluralize(unproven_count as u64, "event");
             let message = format!(
                 "the figures lack {events} whose recommendation_id is from another user's list, a list without the \
-                 item, a preview, another system or Docent 0.1.0"
+                 item, a preview, another system or an early release"
             );
             self.warn("unproven_events", message);
         }

@@ -19,15 +19,12 @@ use serde::de::DeserializeOwned;
 const CODE_BYTES: usize = 12;
 /// The maximum length of a cursor that is decoded. A cursor with the longest id has about 510 bytes.
 const MAX_CURSOR_BYTES: usize = 640;
-/// Nodes of earlier formats cannot read an encrypted position.
-const ENCRYPTED_POSITION_FORMAT: u8 = 35;
 
 /// Encodes and decodes the cursors of one listing for one collection.
 pub struct ListCursorCodec {
     key: [u8; 32],
     /// It is `None` unless the collection is a copy.
     position_key: Option<CursorKey>,
-    may_encrypt: bool,
     max_cursor_bytes: usize,
 }
 
@@ -45,7 +42,6 @@ impl ListCursorCodec {
             position_key: state
                 .is_copy()
                 .then(|| CursorKey::new(&gateway.data_key().for_copy(&state.name), collection)),
-            may_encrypt: gateway.newest_metadata().format() >= ENCRYPTED_POSITION_FORMAT,
             max_cursor_bytes: MAX_CURSOR_BYTES,
         }
     }
@@ -63,9 +59,7 @@ impl ListCursorCodec {
 
     pub fn encode(&self, position: &impl Serialize) -> String {
         let mut payload = codec::encode(position);
-        if self.may_encrypt
-            && let Some(key) = &self.position_key
-        {
+        if let Some(key) = &self.position_key {
             payload = key.seal(&payload).into();
         }
         let code = blake3::keyed_hash(&self.key, &payload);
@@ -94,8 +88,9 @@ impl ListCursorCodec {
         if code != &blake3::keyed_hash(&self.key, payload).as_bytes()[..CODE_BYTES] {
             return None;
         }
-        // The code has authenticated the payload, so one that does not open is from before the upgrade was finalized.
-        let decrypted = self.position_key.as_ref().and_then(|key| key.open(payload));
-        codec::decode("a cursor", decrypted.as_deref().unwrap_or(payload)).ok()
+        match &self.position_key {
+            Some(key) => codec::decode("a cursor", &key.open(payload)?).ok(),
+            None => codec::decode("a cursor", payload).ok(),
+        }
     }
 }

@@ -11,7 +11,6 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse, SnapshotStep, u
 use docent_runtime::{Deadline, entropy};
 use docent_types::command::UserCommand;
 use docent_types::purge::ReceiptId;
-use docent_types::retention::AUTOMATIC_EXPIRY_FORMAT;
 use docent_types::{Error, ErrorKind, Keyspace, Result, ShardId, UserId};
 use futures::future::BoxFuture;
 
@@ -79,8 +78,7 @@ impl<'a> PurgeAccess<'a> {
     /// Fails if the shard accepts no writes.
     pub fn mark_purge(self, shard: ShardId, number: u64) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
-            let tracks_expiry = self.gateway.newest_metadata().format() >= AUTOMATIC_EXPIRY_FORMAT;
-            let command = UserCommand::MarkPurge { number, tracks_expiry };
+            let command = UserCommand::MarkPurge { number, tracks_expiry: true };
             self.write_repeatable(shard, command, self.gateway.write_deadline()).await
         })
     }

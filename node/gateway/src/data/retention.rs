@@ -43,11 +43,7 @@ impl<'a> RetentionCheck<'a> {
     pub fn cluster_time(self) -> BoxFuture<'a, Result<ClusterTime>> {
         Box::pin(async move {
             let status = self.read_coordinator_status(Deadline::after(CONFIRMATION_TIMEOUT)).await?;
-            let latest_ms = match status.latest_ms {
-                Some(latest_ms) => latest_ms,
-                None => self.poll_node_clocks().await?,
-            };
-            Ok(ClusterTime { confirmed_ms: status.now_ms.min(latest_ms), latest_ms })
+            Ok(ClusterTime { confirmed_ms: status.now_ms.min(status.latest_ms), latest_ms: status.latest_ms })
         })
     }
 
@@ -70,7 +66,7 @@ impl<'a> RetentionCheck<'a> {
         Box::pin(async move {
             let status = self.read_coordinator_status(Deadline::after(ERASURE_CHECK_TIMEOUT)).await;
             let own_ms = self.gateway.clock().now_ms();
-            let cluster_ms = status.map_or(own_ms, |status| status.latest_ms.unwrap_or(status.now_ms));
+            let cluster_ms = status.map_or(own_ms, |status| status.latest_ms);
             if cluster_ms.abs_diff(own_ms) <= MAX_CLOCK_SKEW_MS {
                 return own_ms;
             }
@@ -97,14 +93,9 @@ impl<'a> RetentionCheck<'a> {
     /// Returns `own_ms` if the leading coordinator agrees with it, and otherwise the time of a majority of the nodes.
     async fn majority_time_ms(self, own_ms: i64) -> Result<i64> {
         let status = self.read_coordinator_status(Deadline::after(CONFIRMATION_TIMEOUT)).await?;
-        if status.latest_ms.unwrap_or(status.now_ms).abs_diff(own_ms) <= MAX_CLOCK_SKEW_MS {
+        if status.latest_ms.abs_diff(own_ms) <= MAX_CLOCK_SKEW_MS {
             return Ok(own_ms);
         }
-        self.poll_node_clocks().await
-    }
-
-    /// Returns the time that a majority of the nodes that are up has reached. Heartbeats lack it before format 35.
-    async fn poll_node_clocks(self) -> Result<i64> {
         let (times_ms, node_count) = self.read_node_clocks().await;
         reached_by_majority(times_ms, node_count)
             .ok_or_else(|| Error::new(ErrorKind::Unavailable, "too few nodes reported their time"))
@@ -145,7 +136,7 @@ impl<'a> RetentionCheck<'a> {
 
     async fn read_coordinator_status(self, deadline: Deadline) -> Result<CoordinatorStatus> {
         match self.gateway.coordinators().call(CoordinatorRequest::GetTimeAndSchemaRevision, deadline).await? {
-            CoordinatorResponse::TimeAndSchemaRevision { now_ms, schema_revision, latest_ms } => {
+            CoordinatorResponse::TimeAndSchemaRevision { now_ms, schema_revision, latest_ms: Some(latest_ms) } => {
                 Ok(CoordinatorStatus { now_ms, schema_revision, latest_ms })
             }
             _ => Err(unexpected_coordinator_response()),
@@ -174,6 +165,6 @@ impl<'a> RetentionCheck<'a> {
 /// The clock and the schema of the leading coordinator.
 struct CoordinatorStatus {
     now_ms: i64,
-    latest_ms: Option<i64>,
+    latest_ms: i64,
     schema_revision: u64,
 }

@@ -6,7 +6,6 @@ use crate::state::metadata_age::LeaderReport;
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_types::backup::BackupReport;
 use docent_types::backup::schedule::{BackupActivityChange, KeptBackup};
-use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::{ClusterMetadata, ModelState};
 use docent_types::rules::Scenario;
@@ -93,8 +92,7 @@ impl Gateway {
         Box::pin(async move {
             let now_ms = self.inner.clock.now_ms();
             let (kept, error) = match outcome {
-                Ok(kept) if self.newest_metadata().format() >= CLUSTER_TIME_FORMAT => (kept, None),
-                Ok(_) => (Vec::new(), None),
+                Ok(kept) => (kept, None),
                 Err(error) => (Vec::new(), Some(error.message)),
             };
             self.report_backup_activity(BackupActivityChange::FinishAttempt { number, error, now_ms, kept }).await

@@ -19,13 +19,12 @@ use crate::{basket, exposure};
 use docent_proto::internal::clicks::ClickSearch;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{
-    FoldInRequest, FoldInResponse, ItemReadRequest, PENDING_EVENTS_FORMAT, PopularitySearch, ReadKind, RetrievalSource,
-    ShardRequest, ShardResponse,
+    FoldInRequest, FoldInResponse, ItemReadRequest, PopularitySearch, ReadKind, RetrievalSource, ShardRequest,
+    ShardResponse,
 };
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_rules::rules::CompiledRules;
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
-use docent_types::goal::GOAL_COUNTS_FORMAT;
 use docent_types::product::VariantsByProduct;
 use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject, WindowScore, parse_window_hours};
 use docent_types::store_row::STORE_CODE;
@@ -170,7 +169,7 @@ pub(crate) async fn build_query(
             excluded.add(backend, ItemId::new(backend.reveal_user_id(user_id)?).ok())?;
         }
     }
-    warn_about_pending_events(context, report);
+    warn_about_undeclared_event_types(context, &context.request.pending_events, report);
     let include_seen = context.rules.options.include_seen == Some(true);
     // A purchase hides its item from every other list.
     if !matches!(request.subject, QuerySubject::BuyAgain(..)) {
@@ -308,8 +307,7 @@ fn popularity_store<'a>(
     context: &'a QueryContext<'_, impl PipelineBackend>,
     rules: &'a CompiledRules,
 ) -> Option<&'a str> {
-    let store_code = rules.selected_store().or_else(|| context.request.context.get(STORE_CODE).map(String::as_str))?;
-    (context.backend.metadata().format() >= GOAL_COUNTS_FORMAT).then_some(store_code)
+    rules.selected_store().or_else(|| context.request.context.get(STORE_CODE).map(String::as_str))
 }
 
 /// Returns the one ranking that contains every item that a list for `subject` may have: popularity without a time
@@ -377,16 +375,6 @@ fn warn_about_outdated_anonymity(
             "similar items and reasons use only the items' metadata: model version {version} was trained with a lower \
              anonymity_threshold than the schema's; train again"
         ));
-    }
-}
-
-fn warn_about_pending_events(context: &QueryContext<'_, impl PipelineBackend>, report: &mut QueryReport) {
-    let events = &context.request.pending_events;
-    warn_about_undeclared_event_types(context, events, report);
-    if !events.is_empty()
-        && let Err(error) = context.backend.metadata().require_format(PENDING_EVENTS_FORMAT, "ranking by them")
-    {
-        report.warn(format!("pending_events had no effect on the model: {}", error.message));
     }
 }
 

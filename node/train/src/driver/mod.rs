@@ -28,7 +28,7 @@ use docent_model::{
     evaluation::{EvaluationReport, MetricSums},
     reduction_tree::{self, ReductionNode},
 };
-use docent_types::quality::promotion::{NEW_LIKES_POPULARITY_METRICS, PROMOTION_RULES_FORMAT, RULES_METRIC};
+use docent_types::quality::promotion::{NEW_LIKES_POPULARITY_METRICS, RULES_METRIC};
 use docent_types::quality::{HOLDOUT_START_METRIC, LOGGED_EXAMPLE_METRICS, exposure::ExposureBaseline};
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
@@ -415,9 +415,7 @@ impl<'a> JobContext<'a> {
         let sums_by_cutoff = sums_by_cutoff.filter(|sums| sums.len() == cutoffs.len()).ok_or_else(wrong_length)?;
         self.evaluation_results.baseline = PopularityBaseline::new(*popularity_sums);
         self.record_live_comparison(live_sums);
-        if self.plan.cluster_format >= PROMOTION_RULES_FORMAT {
-            self.evaluation_results.metrics.insert(RULES_METRIC.to_owned(), 1.0);
-        }
+        self.evaluation_results.metrics.insert(RULES_METRIC.to_owned(), 1.0);
         for (baseline, sums) in
             [(ExposureBaseline::Popularity, exposure_sums), (ExposureBaseline::LiveVersion, live_exposure_sums)]
         {

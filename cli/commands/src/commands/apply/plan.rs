@@ -5,7 +5,6 @@
 use super::file::{CollectionConfig, LimitsConfig, compile_scenario, parse_schedule, scenario_message};
 use docent_api::rules::Scenario;
 use docent_proto::v1;
-use docent_types::codec::FORMAT_VERSION;
 use docent_types::collection::{CollectionLimits, CollectionName};
 use docent_types::pseudonym::parse_exported;
 use docent_types::rules::MAX_SCENARIOS;
@@ -106,7 +105,7 @@ impl CollectionPlan {
     pub(super) fn compare(&mut self, current: &CollectionConfig, desired: &CollectionConfig) -> Result<()> {
         let old_schema = match current.schema.clone() {
             Some(spec) => spec.into_schema()?,
-            None => Schema::for_new_collection(FORMAT_VERSION),
+            None => Schema::for_new_collection(),
         };
         let schema = self.compare_schemas(&old_schema, desired.schema.clone());
         let schema = schema.map_err(|error| error.with_field_prefix("schema"))?;

@@ -63,7 +63,7 @@ impl RecoveryPlan {
         for replica in replicas {
             lost_shards.entry(&replica.shard).or_default().push(replica);
         }
-        lost_shards.retain(|_, replicas| has_lost_quorum(replicas));
+        lost_shards.retain(|_, replicas| replicas.iter().any(|replica| replica.has_lost_quorum));
         for (shard, replicas) in &lost_shards {
             let shard = (*shard).to_owned();
             plan.lost_replicas.extend(replicas.iter().copied().cloned());
@@ -124,12 +124,6 @@ impl RecoveryPlan {
 pub fn most_up_to_date_replica<'a>(replicas: &[&'a v1::ReplicaLogStatus]) -> Option<&'a v1::ReplicaLogStatus> {
     let survivors = replicas.iter().filter(|replica| replica.error.is_empty() && replica.last_index > 0);
     survivors.max_by_key(|replica| (replica.last_term, replica.last_index)).copied()
-}
-
-/// Returns true if a shard cannot elect a leader. A node of 0.1.0 does not say so, so the responses are counted too.
-fn has_lost_quorum(replicas: &[&v1::ReplicaLogStatus]) -> bool {
-    let responding_count = replicas.iter().filter(|replica| replica.error.is_empty()).count();
-    replicas.iter().any(|replica| replica.has_lost_quorum) || responding_count * 2 <= replicas.len()
 }
 
 fn has_stalled_split(state: &v1::Cluster, shard: &str) -> bool {

@@ -14,7 +14,7 @@ const FRAGMENTED_WORD_CHARS: RangeInclusive<usize> = 3..=48;
 /// How a model turns text into terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TextAnalysis {
-    /// Whole words in lower case. Incremental jobs of 0.2.0 wrote such models, if their parent was one of 0.1.0.
+    /// Whole words in lower case. An incremental job keeps this if its parent has it.
     WholeWords,
     /// Words and labels after [`docent_serving::text_folding::fold`], and the [`fragments`] of words.
     Subwords,

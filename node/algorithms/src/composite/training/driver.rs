@@ -12,8 +12,8 @@ use crate::channels::Channel;
 use crate::channels::sequence::{SequenceBudget, SequenceChannel};
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
+use crate::composite::similarity::WEIGHT_METRIC_PREFIX;
 use crate::composite::similarity::fitted::{SIMILARITY_SECTION, SimilarityParameters};
-use crate::composite::similarity::{FITTED_SIMILARITY_FORMAT, WEIGHT_METRIC_PREFIX};
 use crate::part::{ChannelSections, decode_exact};
 use crate::ranker::{FittedRanker, ModelRanker};
 use bytes::Bytes;
@@ -251,15 +251,13 @@ async fn build_global_part(
     let trained = &channels.last;
     let mut sections = channels.sections.clone();
     sections.insert(VectorChannel.name(), job.build_global_part(trained).await?.into());
-    if job.plan.cluster_format >= FITTED_SIMILARITY_FORMAT {
-        let mut parameters = SimilarityParameters::new();
-        for (metric, value) in &job.evaluation_results.metrics {
-            if let Some(name) = metric.strip_prefix(WEIGHT_METRIC_PREFIX) {
-                parameters.insert(name.to_owned(), *value as f32);
-            }
+    let mut parameters = SimilarityParameters::new();
+    for (metric, value) in &job.evaluation_results.metrics {
+        if let Some(name) = metric.strip_prefix(WEIGHT_METRIC_PREFIX) {
+            parameters.insert(name.to_owned(), *value as f32);
         }
-        sections.insert(SIMILARITY_SECTION, wire::encode(&parameters).into());
     }
+    sections.insert(SIMILARITY_SECTION, wire::encode(&parameters).into());
     let request = CompositeRequest::BuildGlobalPart { sections, ranker, item_count: trained.input.counts.items };
     call_chief(job, trained.input.key, request).await
 }

@@ -209,8 +209,7 @@ impl<'a> BackupHandlers<'a> {
     /// Records that a backup of `bytes` bytes has just been completed at `location`.
     ///
     /// # Errors
-    /// `Conflict` if it may have left out a collection, as one by release 0.1.0 does; `Unavailable` if the coordinators
-    /// have no leader.
+    /// `Conflict` if it may have left out a collection; `Unavailable` if the coordinators have no leader.
     pub fn record_backup(
         self,
         location: String,

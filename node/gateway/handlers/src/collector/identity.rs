@@ -14,7 +14,6 @@ use docent_gateway::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use docent_gateway::data::users::UserAccess;
 use docent_gateway::routing::concurrent::try_join_all;
 use docent_runtime::Deadline;
-use docent_types::cluster_time::CLUSTER_TIME_FORMAT;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::import::{UpdateOptions, UserUpdate};
 use docent_types::limits::{MAX_ATTRIBUTES, MAX_FUTURE_MS};
@@ -213,9 +212,7 @@ impl CollectorHandlers<'_> {
             return Ok(unapplied);
         };
         add_change_times(&mut user_update, &applied_updates);
-        if self.gateway.newest_metadata().format() >= CLUSTER_TIME_FORMAT {
-            user_update.max_valid_time_ms = Some(self.gateway.clock().now_ms().saturating_add(MAX_FUTURE_MS));
-        }
+        user_update.max_valid_time_ms = Some(self.gateway.clock().now_ms().saturating_add(MAX_FUTURE_MS));
         if let Some(reason) = self.write_user_update(user_update, deadline).await? {
             unapplied.extend(applied_updates.into_iter().map(|update| UnappliedCall::for_traits(update, reason)));
         }

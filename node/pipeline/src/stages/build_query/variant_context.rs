@@ -9,8 +9,7 @@ use docent_types::ItemId;
 use docent_types::variant_fit::{ASSOCIATIONS_METRIC, MAX_CONTEXT_ITEMS, VariantContext, WeightedPurchase};
 use std::collections::BTreeSet;
 
-/// Returns `None` if nothing can speak for a variant. That is always so until an upgrade to format 35 is finalized,
-/// because no version has associations, and no user shard reports purchases.
+/// Returns `None` if nothing can speak for a variant.
 pub(super) async fn collect(
     context: &QueryContext<'_, impl PipelineBackend>,
     version: u64,

@@ -11,8 +11,6 @@ use docent_train::{TrainError, wire};
 use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
 use std::collections::BTreeMap;
 
-/// The first format whose nodes count the pairs and serve the channel.
-const EASE_FORMAT: u8 = 35;
 /// The largest number of trained items with which a job tries EASE. A model can hold half as many again, which leaves
 /// room for the items that the refit and incremental jobs add.
 const MAX_TRIED_ITEMS: u64 = 1_024;
@@ -50,7 +48,7 @@ impl CompositeWorker {
     /// Returns the channel's section for the version on which the ranker is fitted, or `None` if EASE is not tried.
     pub(super) async fn try_ease(&self, item_count: u64) -> Result<Option<Bytes>, TrainError> {
         let has_channel = self.preset.channel_index(EaseChannel.name()).is_some();
-        if !has_channel || self.session.request.cluster_format < EASE_FORMAT || item_count > MAX_TRIED_ITEMS {
+        if !has_channel || item_count > MAX_TRIED_ITEMS {
             return Ok(None);
         }
         let pairs = self.sum_pair_counts().await?;

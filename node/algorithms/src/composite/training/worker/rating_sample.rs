@@ -9,8 +9,6 @@ use docent_train::user_side::UserSide;
 use docent_train::{TrainError, wire};
 use serde::{Deserialize, Serialize};
 
-/// The cluster format from which every node can load a model with ratings.
-const RATINGS_FORMAT: u8 = 35;
 /// A virtual worker samples about this many ratings of established users, and as many of newcomers.
 const MAX_RATINGS_PER_VIRTUAL_WORKER: usize = 16_384;
 const MAX_RATINGS_PER_USER: usize = 1_024;
@@ -69,12 +67,9 @@ impl CompositeWorker {
         self.session.compute(move || wire::encode(&RatingSample::new(&users.side, virtual_worker))).await
     }
 
-    /// Returns `None` if too few users have bad ratings, or if the upgrade is not finalized.
+    /// Returns `None` if too few users have bad ratings.
     pub(super) async fn fit_rating_model(&self) -> Result<Option<RatingModel>, TrainError> {
         let request = &self.session.request;
-        if request.cluster_format < RATINGS_FORMAT {
-            return Ok(None);
-        }
         let samples: Vec<RatingSample> = self.gather(&request.assignment.users, CompositeBlob::RatingSample).await?;
         let established_count: usize = samples.iter().map(|sample| sample.established.users.len()).sum();
         let mut users: Vec<Vec<ItemRating>> = Vec::new();

@@ -11,8 +11,7 @@ use docent_placement::hash::fingerprint;
 use docent_train::timeline::{TimelineEvent, UserTimelines};
 use docent_train::{TrainError, wire};
 use docent_types::goal::{
-    EventTypeRoles, GOAL_LEVEL_METRIC, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX, REPORTED_PURCHASES_FORMAT,
-    REPORTED_PURCHASES_METRIC,
+    EventTypeRoles, GOAL_LEVEL_METRIC, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX, REPORTED_PURCHASES_METRIC,
 };
 use docent_types::schema::Schema;
 use docent_types::upgrade::Feature;
@@ -44,8 +43,7 @@ struct LikeGroupKey {
 
 type GroupCounts = BTreeMap<LikeGroupKey, u64>;
 
-/// The content of [`CompositeBlob::LikesByType`]. It has `named` from [`REPORTED_PURCHASES_FORMAT`] on, and `reported`
-/// with [`Feature::ReportedGoal`].
+/// The content of [`CompositeBlob::LikesByType`]. It has `reported` only with [`Feature::ReportedGoal`].
 #[derive(Default, Serialize, Deserialize)]
 struct LikeCounts {
     all: GroupCounts,
@@ -220,10 +218,6 @@ impl RecentLikeCounts {
 }
 
 impl CompositeWorker {
-    fn can_exchange_named_likes(&self) -> bool {
-        self.session.request.cluster_format >= REPORTED_PURCHASES_FORMAT
-    }
-
     fn can_exchange_reported_likes(&self) -> bool {
         self.session.request.cluster_format >= Feature::ReportedGoal.format()
     }
@@ -233,19 +227,13 @@ impl CompositeWorker {
         let users = self.session.users()?;
         let schema = self.session.item_input()?.schema();
         let results = self.results.clone();
-        let has_named = self.can_exchange_named_likes();
         let has_reported = self.can_exchange_reported_likes();
         let work = move || {
             let is_counted = results.lock().blobs.contains_key(&CompositeBlob::LikesByType);
             if !is_counted {
                 let counts = count_likes(&users.side.timelines, &schema);
-                let encoded = if has_reported {
-                    wire::encode(&counts)
-                } else if has_named {
-                    wire::encode(&(counts.all, counts.named))
-                } else {
-                    wire::encode(&counts.all)
-                };
+                let encoded =
+                    if has_reported { wire::encode(&counts) } else { wire::encode(&(counts.all, counts.named)) };
                 results.lock().blobs.insert(CompositeBlob::LikesByType, encoded.into());
             }
         };
@@ -260,12 +248,10 @@ impl CompositeWorker {
                 add_counts(&mut sum.all, counts.all);
                 add_counts(&mut sum.named, counts.named);
                 add_counts(sum.reported.get_or_insert_default(), counts.reported.unwrap_or_default());
-            } else if self.can_exchange_named_likes() {
+            } else {
                 let (all, named) = self.pull::<(GroupCounts, GroupCounts)>(node, CompositeBlob::LikesByType).await?;
                 add_counts(&mut sum.all, all);
                 add_counts(&mut sum.named, named);
-            } else {
-                add_counts(&mut sum.all, self.pull::<GroupCounts>(node, CompositeBlob::LikesByType).await?);
             }
         }
         Ok(RecentLikeCounts::new(sum, &self.session.item_input()?.schema()))

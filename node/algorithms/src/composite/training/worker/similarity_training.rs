@@ -4,7 +4,7 @@ use super::CompositeWorker;
 use crate::channels::graph::GraphChannel;
 use crate::channels::{Channel, EventTypeTable};
 use crate::composite::similarity::fitted::{FIELD_PREFIX, SIMILARITY_SECTION, SimilarityParameters};
-use crate::composite::similarity::{CatalogAtTraining, FITTED_SIMILARITY_FORMAT, LIST_LEN, TRIAL_PAGES};
+use crate::composite::similarity::{CatalogAtTraining, LIST_LEN, TRIAL_PAGES};
 use crate::composite::training::catalog_sample::{choose_compared_fields, sample_items};
 use crate::composite::training::list_sample::WantedItems;
 use crate::composite::training::message::CompositeBlob;
@@ -33,9 +33,9 @@ pub(super) struct ComparedItems {
 }
 
 impl CompositeWorker {
-    /// Returns false for a model that uses only ids, and while a node may be unable to serve the outcome.
+    /// Returns false for a model that uses only ids.
     pub(super) fn can_fit_similarity(&self) -> bool {
-        self.options.is_some() && self.session.request.cluster_format >= FITTED_SIMILARITY_FORMAT
+        self.options.is_some()
     }
 
     /// Builds [`CompositeBlob::CatalogSample`], and keeps it because every owner asks for it.

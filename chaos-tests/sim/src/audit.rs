@@ -41,8 +41,8 @@ async fn export_all_events(gateway: Gateway) -> ExportResult {
         .export_events(None, ExportReadPoint::OwnSnapshot)
         .await
         .map_err(|error| error.to_string())?;
-    let pages: Vec<Vec<Event>> = pages.try_collect().await.map_err(|error| error.to_string())?;
-    Ok(pages.into_iter().flatten().collect())
+    let pages: Vec<Vec<_>> = pages.try_collect().await.map_err(|error| error.to_string())?;
+    pages.into_iter().flatten().map(|event| Event::try_from(event).map_err(|error| error.to_string())).collect()
 }
 
 /// Returns a host task that collects the replica digests of every shard.

@@ -36,8 +36,9 @@ pub fn to_escaped_json(value: &impl serde::Serialize) -> serde_json::Result<Stri
 /// Returns an id for a cell of a CSV file. The cell may still need quotes.
 pub fn escape_csv_id(id: &str) -> Cow<'_, str> {
     // The import trims cells, so it would merge two ids that differ only in surrounding white space.
-    let is_padded = id.trim() != id;
-    if is_padded || id.contains(is_control) || is_formula(id) || id.starts_with(ESCAPED_ID_PREFIX) {
+    let is_visible_ascii = id.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_altered = !is_visible_ascii && (id.trim() != id || id.contains(is_control));
+    if is_altered || is_formula(id) || id.starts_with(ESCAPED_ID_PREFIX) {
         return encode_id(id).into();
     }
     id.into()

@@ -14,7 +14,7 @@ use docent_shard::StateView;
 use docent_shard::items::import::store_rows::scan_store_rows;
 use docent_shard::items::listed_take_downs::list_take_downs;
 use docent_shard::items::state_machine::{scan_deleted_items, scan_items};
-use docent_shard::reads::export::{ExportCursor, export_events, scan_users};
+use docent_shard::reads::export::{ExportCursor, export_event_blocks, export_events, scan_users};
 use docent_shard::users::erasure::imported_marks;
 use docent_shard::users::order_owners::{imported_placement_keys, slot_hints};
 use docent_shard::users::recommendation_store::users_with_recommendations;
@@ -33,6 +33,9 @@ use std::time::Duration;
 
 /// The approximate payload of one page.
 const PAGE_BYTES: usize = 1 << 20;
+/// The size of a page of blocks. Its events take several times as much, and should stay in the processor's cache.
+const BLOCK_PAGE_BYTES: usize = 64 << 10;
+
 /// The number of users whose vectors are computed for one page.
 const USERS_PER_PAGE: usize = 256;
 /// Timeout for computing one page of user vectors.
@@ -94,6 +97,7 @@ impl ExportService {
                 Ok(erasure_pages(view, replica.slots, users))
             }
             ExportKind::Events { import } => Ok(event_pages(view, replica.slots, import)),
+            ExportKind::EventBlocks => Ok(event_block_pages(view, replica.slots)),
             ExportKind::Items => {
                 let (_, items) = self.replicas.item_replica(request.shard)?;
                 Ok(item_pages(view, replica.slots, items))
@@ -187,33 +191,41 @@ fn list_user_ids(view: &dyn StateView, slots: SlotRange) -> Result<Vec<UserId>> 
     Ok(ids)
 }
 
-/// The progress of an event export.
-enum EventExportCursor {
-    Start,
-    After(ExportCursor),
-    End,
+/// Streams the pages that `read_page` returns, each with the cursor of the next if there is one.
+fn cursor_pages(
+    read_page: impl Fn(Option<&ExportCursor>) -> Result<(ExportPage, Option<ExportCursor>)> + Send + 'static,
+) -> ChunkStream {
+    let mut cursor = None;
+    let mut is_finished = false;
+    let pages = std::iter::from_fn(move || {
+        if is_finished {
+            return None;
+        }
+        let page = read_page(cursor.take().as_ref()).map(|(page, next)| {
+            cursor = next;
+            codec::encode(&page)
+        });
+        is_finished = cursor.is_none();
+        Some(page)
+    });
+    futures::stream::iter(pages).boxed()
 }
 
 /// Streams the events of `slots`; with `import`, only those that this import created.
 fn event_pages(view: Arc<dyn StateView>, slots: SlotRange, import: Option<u32>) -> ChunkStream {
-    let pages = futures::stream::try_unfold(EventExportCursor::Start, move |position| {
-        let view = view.clone();
-        async move {
-            let after = match &position {
-                EventExportCursor::Start => None,
-                EventExportCursor::After(cursor) => Some(cursor),
-                EventExportCursor::End => return Ok(None),
-            };
-            let page = export_events(&*view, slots, after, PAGE_BYTES)?;
-            let next = page.next.map_or(EventExportCursor::End, EventExportCursor::After);
-            let events = page.events.into_iter().map(|sequenced| sequenced.event);
-            let events = events
-                .filter(|event| import.is_none() || event.imports().any(|number| Some(number) == import))
-                .collect();
-            Ok(Some((codec::encode(&ExportPage::Events(events)), next)))
-        }
-    });
-    pages.boxed()
+    cursor_pages(move |after| {
+        let page = export_events(&*view, slots, after, PAGE_BYTES)?;
+        let events = page.events.into_iter().map(|sequenced| sequenced.event);
+        let events = events.filter(|event| import.is_none() || event.imports().any(|number| Some(number) == import));
+        Ok((ExportPage::Events(events.collect()), page.next))
+    })
+}
+
+fn event_block_pages(view: Arc<dyn StateView>, slots: SlotRange) -> ChunkStream {
+    cursor_pages(move |after| {
+        let page = export_event_blocks(&*view, slots, after, BLOCK_PAGE_BYTES)?;
+        Ok((ExportPage::EventBlocks(page.blocks), page.next))
+    })
 }
 
 /// Streams the pages that `read_slot` returns for each slot in turn. A slot is 1/4,096 of the keyspace, so it can be

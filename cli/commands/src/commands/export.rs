@@ -11,7 +11,7 @@ use crate::deleted_items::DeletedItemLine;
 use crate::erasures;
 use crate::error::{CliError, Result};
 use crate::export_manifest::ExportManifest;
-use crate::generate::event_writer::{EVENT_COLUMNS, format_csv_record};
+use crate::generate::event_writer::{EventFileFormat, EventWriter};
 use crate::global_flags::GlobalFlags;
 use crate::http_types;
 use crate::json_lines::{ItemLine, lossless_types, write_line};
@@ -309,14 +309,17 @@ async fn export_events(source: ExportSource<'_>, format: TableFormat, target: &m
         v1::ExportEventsRequest { import: 0, snapshot: source.snapshot.cloned(), pseudonymous: source.is_pseudonymous };
     let stream = source.cluster.call_idempotent(GrpcClient::export_events, request).await?;
     let writer = match format {
-        TableFormat::Jsonl => RecordWriter::lines(target, |out, event| write_line(out, &http_types::event(event))),
-        TableFormat::Csv => {
-            target.write(|out| writeln!(out, "{}", EVENT_COLUMNS.join(",")))?;
-            RecordWriter::lines(target, |out, event| writeln!(out, "{}", format_csv_record(event)?))
-        }
+        TableFormat::Jsonl => event_lines(target, EventFileFormat::Jsonl)?,
+        TableFormat::Csv => event_lines(target, EventFileFormat::Csv)?,
         TableFormat::Parquet => RecordWriter::parquet(target, parquet_tables::event_columns())?,
     };
     write_pages(stream, writer, |page: v1::EventPage| Ok(page.events)).await
+}
+
+fn event_lines(target: &mut OutputFile, format: EventFileFormat) -> Result<RecordWriter<'_, v1::Event>> {
+    let mut writer = EventWriter::new(format);
+    target.write(|out| writer.start(out))?;
+    Ok(RecordWriter::lines(target, move |out, event| writer.write(out, event)))
 }
 
 async fn export_items(source: ExportSource<'_>, format: NestedFormat, target: &mut OutputFile) -> Result<WrittenCount> {

@@ -91,3 +91,28 @@ fn ids_with_delimiters_survive_csv() {
     assert_eq!(fields[2], event.item_id);
     assert_eq!(fields[6], "escaped:two%0Alines");
 }
+
+#[test]
+fn a_json_line_is_the_event_of_the_http_api() {
+    let texts = ["", "plain-1", "a b,c", "\"quoted\" \\", "Müller\u{202e}", "\x1b\x7f\n"];
+    for (text, value) in texts.into_iter().zip([None, Some(1.0), Some(19.99), Some(1e-9), Some(-3e30), Some(0.0)]) {
+        let event = Event {
+            event_id: text.to_owned(),
+            user_id: text.to_owned(),
+            item_id: text.to_owned(),
+            r#type: text.to_owned(),
+            value,
+            timestamp_ms: value.and(Some(1_700_000_000_123)),
+            session_id: text.to_owned(),
+            recommendation_id: text.to_owned(),
+            position: value.and(Some(3)),
+            context: value.iter().map(|_| (text.to_owned(), text.to_owned())).collect(),
+            import: 4,
+        };
+        let mut line = Vec::new();
+        EventWriter::new(EventFileFormat::Jsonl).write(&mut line, &event).unwrap();
+        let mut expected = Vec::new();
+        json_lines::write_line(&mut expected, &docent_commands::http_types::event(&event)).unwrap();
+        assert_eq!(String::from_utf8(line), String::from_utf8(expected));
+    }
+}

@@ -3,6 +3,7 @@
 //! Lists and maps have the three-level layout of `LogicalTypes.md` of the Parquet format, which every current reader
 //! expects.
 
+use bytes::Bytes;
 use parquet::basic::{Compression, Type as PhysicalType, ZstdLevel};
 use parquet::column::writer::ColumnWriter;
 use parquet::data_type::ByteArray;
@@ -10,7 +11,7 @@ use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
-use parquet::schema::types::{Type, TypePtr};
+use parquet::schema::types::{ColumnPath, Type, TypePtr};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -39,13 +40,20 @@ pub enum ColumnValue<R> {
 pub struct Column<R> {
     name: String,
     value: ColumnValue<R>,
+    is_unique: bool,
 }
 
 impl<R> Column<R> {
     /// Creates a column. Its name may have only letters, digits and underscores, except with
     /// [`ColumnValue::FloatAt`].
     pub fn new(name: &str, value: ColumnValue<R>) -> Column<R> {
-        Column { name: name.to_owned(), value }
+        Column { name: name.to_owned(), value, is_unique: false }
+    }
+
+    /// Marks a column whose values hardly repeat, so that no time is spent on a dictionary for it.
+    #[must_use]
+    pub fn unique(self) -> Column<R> {
+        Column { is_unique: true, ..self }
     }
 
     fn schema_field(&self) -> Result<TypePtr, ParquetError> {
@@ -132,7 +140,9 @@ enum LeafValue<'a> {
 /// Every leaf is either optional or in one list, so its levels are 0 or 1.
 #[derive(Default)]
 struct LeafBuffer {
-    texts: Vec<ByteArray>,
+    /// All texts, one after the other, and the offset at which each ends.
+    text_bytes: Vec<u8>,
+    text_ends: Vec<usize>,
     integers: Vec<i64>,
     floats: Vec<f32>,
     flags: Vec<bool>,
@@ -149,7 +159,8 @@ impl LeafBuffer {
         match value {
             Some(LeafValue::Text(text)) => {
                 self.bytes += size_of::<ByteArray>() + text.len();
-                self.texts.push(text.into());
+                self.text_bytes.extend_from_slice(text.as_bytes());
+                self.text_ends.push(self.text_bytes.len());
             }
             Some(LeafValue::Integer(integer)) => self.integers.push(integer),
             Some(LeafValue::Float(float)) => self.floats.push(float),
@@ -168,11 +179,16 @@ impl LeafBuffer {
         }
     }
 
-    fn write_to(&self, column: &mut ColumnWriter<'_>) -> Result<usize, ParquetError> {
+    fn write_to(self, column: &mut ColumnWriter<'_>) -> Result<usize, ParquetError> {
         let definitions = Some(self.definition_levels.as_slice());
         let repetitions = Some(self.repetition_levels.as_slice()).filter(|levels| !levels.is_empty());
         match column {
-            ColumnWriter::ByteArrayColumnWriter(column) => column.write_batch(&self.texts, definitions, repetitions),
+            ColumnWriter::ByteArrayColumnWriter(column) => {
+                let bytes = Bytes::from(self.text_bytes);
+                let starts = std::iter::once(&0).chain(&self.text_ends);
+                let texts = starts.zip(&self.text_ends).map(|(start, end)| ByteArray::from(bytes.slice(*start..*end)));
+                column.write_batch(&texts.collect::<Vec<_>>(), definitions, repetitions)
+            }
             ColumnWriter::Int64ColumnWriter(column) => column.write_batch(&self.integers, definitions, repetitions),
             ColumnWriter::FloatColumnWriter(column) => column.write_batch(&self.floats, definitions, repetitions),
             ColumnWriter::BoolColumnWriter(column) => column.write_batch(&self.flags, definitions, repetitions),
@@ -191,7 +207,11 @@ pub struct ParquetWriter<'a, R> {
 impl<'a, R> ParquetWriter<'a, R> {
     pub fn new(out: &'a mut (dyn Write + Send), columns: Vec<Column<R>>) -> io::Result<ParquetWriter<'a, R>> {
         let fields = columns.iter().map(Column::schema_field).collect::<Result<_, _>>().map_err(to_io_error)?;
-        let file = RowGroupWriter::new(out, fields).map_err(to_io_error)?;
+        let mut properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default()));
+        for column in columns.iter().filter(|column| column.is_unique) {
+            properties = properties.set_column_dictionary_enabled(ColumnPath::from(column.name.as_str()), false);
+        }
+        let file = RowGroupWriter::new(out, fields, properties.build()).map_err(to_io_error)?;
         Ok(ParquetWriter { columns, file })
     }
 
@@ -214,9 +234,12 @@ struct RowGroupWriter<'a> {
 }
 
 impl<'a> RowGroupWriter<'a> {
-    fn new(out: &'a mut (dyn Write + Send), fields: Vec<TypePtr>) -> Result<RowGroupWriter<'a>, ParquetError> {
+    fn new(
+        out: &'a mut (dyn Write + Send),
+        fields: Vec<TypePtr>,
+        properties: WriterProperties,
+    ) -> Result<RowGroupWriter<'a>, ParquetError> {
         let schema = Type::group_type_builder("docent").with_fields(fields).build()?;
-        let properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default())).build();
         let writer = SerializedFileWriter::new(out, Arc::new(schema), Arc::new(properties))?;
         let leaves = writer.schema_descr().columns().iter().map(|_| LeafBuffer::default()).collect();
         Ok(RowGroupWriter { writer, leaves, buffered_rows: 0 })

@@ -1,5 +1,6 @@
 //! Exports stored data as streams of pages, with the ids in the form that the caller may see.
 
+mod events;
 mod examples;
 
 pub use examples::ExportedExamples;
@@ -12,9 +13,9 @@ use docent_gateway::data::recommendation_store::RecommendationStore;
 use docent_gateway::data::snapshot::{SnapshotAccess, UserSnapshot};
 use docent_gateway::gateway::metadata::check_version_is_loaded;
 use docent_proto::internal::shard::{ExportKind, ExportPage, SnapshotStep};
+use docent_proto::v1;
 use docent_security::backup_key::PageContext;
 use docent_security::pseudonym::IdKind;
-use docent_types::event::Event;
 use docent_types::item::{DeletedItem, Item, ItemState};
 use docent_types::merge::ErasureMark;
 use docent_types::personal_data::{PersonalFieldKind, PersonalFields};
@@ -23,6 +24,7 @@ use docent_types::store_row::StoreRow;
 use docent_types::upgrade::Feature;
 use docent_types::user::User;
 use docent_types::{Keyspace, Result, UserId, codec};
+use events::EventPresenter;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use std::collections::BTreeSet;
@@ -77,17 +79,16 @@ impl<'a> ExportHandlers<'a> {
         self,
         import: Option<u32>,
         read_point: ExportReadPoint,
-    ) -> BoxFuture<'a, Result<PageStream<Vec<Event>>>> {
+    ) -> BoxFuture<'a, Result<PageStream<Vec<v1::Event>>>> {
         Box::pin(async move {
-            let kind = ExportKind::Events { import };
+            let reads_blocks = import.is_none() && self.gateway.newest_metadata().supports(Feature::EventBlocks);
+            let kind = if reads_blocks { ExportKind::EventBlocks } else { ExportKind::Events { import } };
             let pages = ShardExporter::new(self.gateway)
                 .export_keyspace(Operation::ExportEvents, Keyspace::Users, kind, read_point)
                 .await?;
-            let mut ids = self.gateway.id_translator();
-            let events = pages.map(move |page| match page? {
-                ExportPage::Events(events) => ids.present_events(events),
-                _ => Err(unexpected_page_error()),
-            });
+            let mut presenter = EventPresenter::new(self.gateway.id_translator());
+            let presented = pages.map(move |page| presenter.present_page(page?));
+            let events = presented.map_ok(|pages| futures::stream::iter(pages).map(Ok)).try_flatten();
             Ok(self.for_caller(events.boxed()))
         })
     }

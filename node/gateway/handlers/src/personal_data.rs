@@ -1,7 +1,7 @@
 //! Removes the attributes and the context that identify people from a pseudonymous export, however they were stored.
 
 use docent_gateway::data::export::PageStream;
-use docent_types::event::Event;
+use docent_proto::v1::Event;
 use docent_types::personal_data::{PersonalDataDetector, PersonalFieldKind, PersonalFields};
 use docent_types::user::User;
 use docent_types::{Error, Result};

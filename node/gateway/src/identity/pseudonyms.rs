@@ -196,10 +196,15 @@ impl IdTranslator {
     }
 
     pub fn present_event_id(&mut self, stored: &EventId) -> Result<EventId> {
-        if let Some(public) = to_public_id(stored.as_str()) {
-            return EventId::new(public);
+        EventId::new(self.present_event_text(stored.as_str())?)
+    }
+
+    /// Like [`IdTranslator::present_event_id`], for a caller that needs only the text.
+    pub fn present_event_text(&mut self, stored: &str) -> Result<String> {
+        match to_public_id(stored) {
+            Some(public) => Ok(public),
+            None => self.present(IdKind::Event, stored),
         }
-        EventId::new(self.present(IdKind::Event, stored.as_str())?)
     }
 
     pub fn present_user(&mut self, mut user: User) -> Result<User> {

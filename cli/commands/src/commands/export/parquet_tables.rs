@@ -19,7 +19,7 @@ fn non_empty(text: &str) -> Option<&str> {
 
 pub fn event_columns() -> Vec<Column<Event>> {
     vec![
-        Column::new("event_id", Text(|event| Some(&event.event_id))),
+        Column::<Event>::new("event_id", Text(|event| Some(&event.event_id))).unique(),
         Column::new("user_id", Text(|event| Some(&event.user_id))),
         Column::new("item_id", Text(|event| Some(&event.item_id))),
         Column::new("type", Text(|event| non_empty(&event.r#type))),

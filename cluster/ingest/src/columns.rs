@@ -2,6 +2,7 @@
 
 use crate::error::{IngestError, Result};
 use crate::messages;
+use crate::records::{QuoteStyle, read_quoted};
 use crate::row::RejectReason;
 use std::collections::BTreeMap;
 
@@ -189,6 +190,80 @@ pub fn parse_map(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// The `(field, column)` pairs of one `--map`.
+pub type MapPairs = Vec<(String, String)>;
+
+/// Parses `FIELD=COLUMN,...`. A comma belongs to a column's name unless another pair follows it. A name in double
+/// quotes may have any text, with its own quotes doubled.
+pub fn parse_map_pairs(text: &str) -> Result<MapPairs, String> {
+    let mut pairs = MapPairs::new();
+    let mut rest = text;
+    loop {
+        let Some((field, columns)) = rest.split_once('=').filter(|(field, _)| !field.contains(',')) else {
+            return Err(format!("{:?} is not FIELD=COLUMN", rest.split(',').next().unwrap_or_default()));
+        };
+        let (column, after) = split_column_name(columns);
+        pairs.push(parse_map(&format!("{field}={column}"))?);
+        match after.strip_prefix(',') {
+            Some(next) => rest = next,
+            None => return Ok(pairs),
+        }
+    }
+}
+
+/// Returns the name at the start of `text`, and the rest, which is empty or starts with a comma.
+fn split_column_name(text: &str) -> (String, &str) {
+    let mut name = String::new();
+    if let Some(quoted) = text.strip_prefix('"')
+        && let Some(rest) = read_quoted(quoted, QuoteStyle::Doubled, &mut name)
+        && (rest.is_empty() || rest.starts_with(','))
+    {
+        return (name, rest);
+    }
+    let starts_pair = |comma: &usize| text[comma + 1..].split(',').next().is_some_and(|part| part.contains('='));
+    let end = text.match_indices(',').map(|(comma, _)| comma).find(starts_pair).unwrap_or(text.len());
+    (text[..end].to_owned(), &text[end..])
+}
+
+/// Formats a pair so that [`parse_map_pairs`] reads it back.
+pub fn format_map_pair(field: &str, column: &str) -> String {
+    if column.starts_with('"') || !split_column_name(column).1.is_empty() {
+        return format!("{field}=\"{}\"", column.replace('"', "\"\""));
+    }
+    format!("{field}={column}")
+}
+
+/// Joins the parts of a list of `columns` that was split at its commas, where the commas belong to a column's name.
+pub(crate) fn rejoin_names(mut parts: &[String], columns: &[String]) -> Vec<String> {
+    let mut names = Vec::new();
+    while !parts.is_empty() {
+        let is_column = |count: &usize| columns.contains(&parts[..*count].join(","));
+        let count = (1..=parts.len()).find(is_column).unwrap_or(1);
+        names.push(parts[..count].join(","));
+        parts = &parts[count..];
+    }
+    names
+}
+
+/// The index of one field's column, if it has one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FieldColumn(Option<usize>);
+
+impl FieldColumn {
+    pub(crate) fn exists(self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Returns the trimmed text in a record, or `None` if the column is absent or the cell is empty.
+    pub(crate) fn cell(self, fields: &[String]) -> Option<&str> {
+        let text = fields.get(self.0?)?.trim();
+        // Exports write a code as the formula `="007"`, so that a spreadsheet keeps its zeros.
+        let formula_text = text.strip_prefix("=\"").and_then(|rest| rest.strip_suffix('"'));
+        let text = formula_text.unwrap_or(text);
+        (!text.is_empty()).then_some(text)
+    }
+}
+
 /// The column index of each field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnMapping {
@@ -250,11 +325,12 @@ impl ColumnMapping {
 
     /// Returns a field's trimmed text in a record, or `None` if the column is absent or the cell is empty.
     pub fn cell<'a>(&self, fields: &'a [String], field: &str) -> Option<&'a str> {
-        let text = fields.get(*self.index_by_field.get(field)?)?.trim();
-        // Exports write a code as the formula `="007"`, so that a spreadsheet keeps its zeros.
-        let formula_text = text.strip_prefix("=\"").and_then(|rest| rest.strip_suffix('"'));
-        let text = formula_text.unwrap_or(text);
-        (!text.is_empty()).then_some(text)
+        self.column(field).cell(fields)
+    }
+
+    /// Looks up a field's column, for a reader that needs it in every record.
+    pub(crate) fn column(&self, field: &str) -> FieldColumn {
+        FieldColumn(self.index_by_field.get(field).copied())
     }
 
     /// Returns a copy of a field's trimmed text in a record, which is empty if the column is absent.
@@ -347,7 +423,15 @@ pub(crate) fn normalize_name(name: &str) -> String {
     // RecBole calls the genres of a film its class. Without the type, the word is too vague to be a synonym.
     let name = if name == "class:token_seq" { "genres" } else { name };
     let name = name.split_once(':').map_or(name, |(name, _)| name);
-    name.chars().filter(|c| !matches!(c, '_' | '-' | ' ' | '.')).flat_map(char::to_lowercase).collect()
+    let mut normalized = String::with_capacity(name.len());
+    for character in name.chars().filter(|c| !matches!(c, '_' | '-' | ' ' | '.')) {
+        if character.is_ascii() {
+            normalized.push(character.to_ascii_lowercase());
+        } else {
+            normalized.extend(character.to_lowercase());
+        }
+    }
+    normalized
 }
 
 /// Returns true if a column with this name is taken for the item of an event.
@@ -510,5 +594,25 @@ mod tests {
         let columns = ColumnMapping::from_column_numbers("f", &EVENT_FIELDS, &["user_id", "item_id"], &map).unwrap();
         assert_eq!(columns.cell(&split_line("i,u"), "user_id"), Some("u"));
         assert!(ColumnMapping::from_column_numbers("f", &EVENT_FIELDS, &["user_id"], &[]).is_err());
+    }
+
+    #[test]
+    fn a_printed_pair_is_read_back_whatever_its_column_is_called() {
+        for column in ["sku", "SKU, parent", "a,b,", "price, VAT=19", "\"quoted\"", "5\", wide=1", "a=b", "=constant"] {
+            let text = format!("{},user_id=who", format_map_pair("item_id", column));
+            let expected = [("item_id".to_owned(), column.to_owned()), ("user_id".to_owned(), "who".to_owned())];
+            assert_eq!(parse_map_pairs(&text).unwrap(), expected, "{text}");
+        }
+        assert_eq!(format_map_pair("item_id", "SKU, parent"), "item_id=SKU, parent");
+        for malformed in ["", "sku", "sku,user_id=who", "item_id=", "=sku"] {
+            assert!(parse_map_pairs(malformed).is_err(), "{malformed}");
+        }
+    }
+
+    #[test]
+    fn a_list_of_columns_may_name_one_with_a_comma() {
+        let columns = ["device", "City, State"].map(str::to_owned);
+        let parts = ["City", " State", "device", "other"].map(str::to_owned);
+        assert_eq!(rejoin_names(&parts, &columns), ["City, State", "device", "other"]);
     }
 }

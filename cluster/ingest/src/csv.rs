@@ -1,13 +1,13 @@
 //! Parsing options for delimited files, and the source of events in such files.
 
-use crate::columns::{self, ColumnMapping};
+use crate::columns::{self, ColumnMapping, FieldColumn};
 use crate::consent_columns::EventConsentColumns;
 use crate::currency_column::{CurrencyColumn, set_currency};
 use crate::error::{IngestError, Result};
 use crate::escaping::unescape_csv_id;
 use crate::events::{EventDefaults, EventFileContext};
 use crate::file::InputFile;
-use crate::item_lists::{CSV_EVENT_FIELDS, ItemListReader};
+use crate::item_lists::{CSV_EVENT_FIELDS, HISTORY_FIELD, IMPRESSIONS_FIELD, ItemListReader};
 use crate::json;
 use crate::messages;
 use crate::multi_item::{CellEvents, MultiItemFormat};
@@ -55,10 +55,8 @@ impl CsvDialect {
             return Ok(DelimitedReader::new(lines, &self.delimiter, self.quotes)
                 .with_partition(input.partition(), self.has_header));
         }
-        let first_line = lines.next_line().map_err(|error| IngestError::read_failed(input.name(), &error))?;
-        let text = first_line.as_ref().and_then(|line| line.text().ok()).unwrap_or_default();
-        let delimiter = records::detect_delimiter(text, self.quotes);
-        lines.push_back_lines(first_line.into_iter());
+        let delimiter = records::peek_delimiter(&mut lines, self.quotes)
+            .map_err(|error| IngestError::read_failed(input.name(), &error))?;
         Ok(DelimitedReader::new(lines, delimiter, self.quotes).with_partition(input.partition(), self.has_header))
     }
 
@@ -78,11 +76,47 @@ impl CsvDialect {
     }
 }
 
+/// The columns of an event's fields, which are looked up once for a file.
+struct EventColumns {
+    event_id: FieldColumn,
+    user_id: FieldColumn,
+    item_id: FieldColumn,
+    event_type: FieldColumn,
+    value: FieldColumn,
+    outcome: FieldColumn,
+    timestamp: FieldColumn,
+    session_id: FieldColumn,
+    recommendation_id: FieldColumn,
+    position: FieldColumn,
+    context: FieldColumn,
+    has_item_lists: bool,
+}
+
+impl EventColumns {
+    fn find(columns: &ColumnMapping) -> EventColumns {
+        EventColumns {
+            event_id: columns.column("event_id"),
+            user_id: columns.column("user_id"),
+            item_id: columns.column("item_id"),
+            event_type: columns.column("type"),
+            value: columns.column("value"),
+            outcome: columns.column("outcome"),
+            timestamp: columns.column("timestamp"),
+            session_id: columns.column("session_id"),
+            recommendation_id: columns.column("recommendation_id"),
+            position: columns.column("position"),
+            context: columns.column("context"),
+            has_item_lists: columns.has_field(IMPRESSIONS_FIELD) || columns.has_field(HISTORY_FIELD),
+        }
+    }
+}
+
 /// Reads events from a delimited file.
 pub struct CsvEventSource {
     file: EventFileContext,
     records: DelimitedReader,
     columns: ColumnMapping,
+    event_columns: Box<EventColumns>,
     /// The names and indexes of the columns that are kept as context.
     context_columns: Vec<(String, usize)>,
     consent_columns: EventConsentColumns,
@@ -95,7 +129,7 @@ pub struct CsvEventSource {
     /// The index of the column by which values are divided, so that they become shares of their items.
     item_length_column: Option<usize>,
     /// The events of the current record that have not been returned yet.
-    pending: CellEvents,
+    pending: Box<CellEvents>,
     item_lists: Box<ItemListReader>,
     /// The events of the current record's impressions and history, which follow those in `pending`.
     pending_list_events: std::vec::IntoIter<Event>,
@@ -117,7 +151,7 @@ impl CsvEventSource {
 
         let unmapped = columns.unmapped_columns();
         let mut context_columns = Vec::new();
-        for name in &dialect.context_columns {
+        for name in &columns::rejoin_names(&dialect.context_columns, columns.header()) {
             let Some(column) = unmapped.iter().find(|(column, _)| column == columns::strip_type_suffix(name)) else {
                 let message = format!("--context {name}: {} has no unmapped column {name:?}", input.name());
                 return Err(IngestError::invalid_options(message));
@@ -129,6 +163,7 @@ impl CsvEventSource {
         let value_column = columns.mapped_fields().into_iter().find(|(field, _)| *field == "value");
         let has_ratings = value_column.is_some_and(|(_, column)| columns::is_rating_column(&column, is_value_mapped));
         Ok(CsvEventSource {
+            event_columns: Box::new(EventColumns::find(&columns)),
             consent_columns: EventConsentColumns::find(&columns),
             currency_column: CurrencyColumn::find(&columns),
             has_consumption: !is_value_mapped
@@ -140,7 +175,7 @@ impl CsvEventSource {
             context_columns,
             multi_item: dialect.multi_item.clone(),
             has_ratings,
-            pending: CellEvents::default(),
+            pending: Box::default(),
             item_lists,
             pending_list_events: Vec::new().into_iter(),
             line: 0,
@@ -150,9 +185,11 @@ impl CsvEventSource {
     /// Parses a record, and queues its events for the following calls of `next_row`.
     fn queue_events(&mut self, fields: &[String]) -> Result<(), RejectReason> {
         let row_event = self.parse_event(fields)?;
-        let list_events = self.item_lists.read_events(&row_event, &self.columns, fields, &self.file)?;
-        self.pending_list_events = list_events.into_iter();
-        self.pending = self.multi_item.split_event(row_event)?;
+        if self.event_columns.has_item_lists {
+            let list_events = self.item_lists.read_events(&row_event, &self.columns, fields, &self.file)?;
+            self.pending_list_events = list_events.into_iter();
+        }
+        *self.pending = self.multi_item.split_event(row_event)?;
         Ok(())
     }
 
@@ -160,47 +197,45 @@ impl CsvEventSource {
         self.columns.check_field_count(fields)?;
         self.consent_columns.check(fields)?;
         let context = self.parse_context(fields)?;
-        let columns = &self.columns;
+        let columns = &self.event_columns;
         let timestamp_parser = &self.file.defaults.timestamp_parser;
         let mut event = Event {
-            event_id: unescape_csv_id(columns.cell_or_empty(fields, "event_id")),
-            user_id: unescape_csv_id(columns.cell_or_empty(fields, "user_id")),
-            item_id: unescape_csv_id(columns.cell_or_empty(fields, "item_id")),
-            r#type: unescape_csv_id(columns.cell_or_empty(fields, "type")),
+            event_id: parse_id(columns.event_id.cell(fields)),
+            user_id: parse_id(columns.user_id.cell(fields)),
+            item_id: parse_id(columns.item_id.cell(fields)),
+            r#type: parse_id(columns.event_type.cell(fields)),
             value: self.parse_value(fields)?,
-            timestamp_ms: timestamp_parser.parse_cell("timestamp", columns.cell(fields, "timestamp"))?,
-            session_id: unescape_csv_id(columns.cell_or_empty(fields, "session_id")),
-            recommendation_id: unescape_csv_id(columns.cell_or_empty(fields, "recommendation_id")),
-            position: parse_number(columns.cell(fields, "position"), "position")?,
+            timestamp_ms: timestamp_parser.parse_cell("timestamp", columns.timestamp.cell(fields))?,
+            session_id: parse_id(columns.session_id.cell(fields)),
+            recommendation_id: parse_id(columns.recommendation_id.cell(fields)),
+            position: parse_number(columns.position.cell(fields), "position")?,
             context,
             import: 0,
         };
         set_currency(&mut event, self.currency_column.read(fields));
-        if columns.has_field("outcome") {
-            let cell = columns.cell(fields, "outcome").unwrap_or_default();
-            apply_outcome(&mut event, columns.column_name("outcome").unwrap_or_default(), cell)?;
+        if columns.outcome.exists() {
+            let cell = columns.outcome.cell(fields).unwrap_or_default();
+            apply_outcome(&mut event, self.columns.column_name("outcome").unwrap_or_default(), cell)?;
         }
         Ok(event)
     }
 
     /// An amount consumed is no part of a derived id, so that a file with higher counts adds no second event.
-    fn complete_event(&self, mut event: Event) -> SourceRow<Event> {
+    fn complete_event(&self, event: &mut Event) -> Result<(), RejectReason> {
         let consumed = event.value.take_if(|value| self.has_consumption && value.is_finite());
-        let mut row = self.file.complete_event(event, self.has_ratings, self.line);
-        if let Ok(event) = &mut row.record {
-            event.value = event.value.or(consumed);
-        }
-        row
+        self.file.complete_in_place(event, self.has_ratings)?;
+        event.value = event.value.or(consumed);
+        Ok(())
     }
 
     fn parse_value(&self, fields: &[String]) -> Result<Option<f32>, RejectReason> {
-        let value = parse_number::<f32>(self.columns.cell(fields, "value"), "value");
+        let value = parse_number::<f32>(self.event_columns.value.cell(fields), "value");
         if self.has_consumption && value.is_err() {
             self.file.warnings.record("the amount consumed is not a number, so the event has no value");
             return Ok(None);
         }
         if value.is_err()
-            && let Some(verdict) = self.columns.cell(fields, "value").and_then(parse_verdict)
+            && let Some(verdict) = self.event_columns.value.cell(fields).and_then(parse_verdict)
         {
             return Ok(Some(verdict));
         }
@@ -216,7 +251,7 @@ impl CsvEventSource {
     /// Merges the JSON object in the `context` column with the columns that are kept as context.
     fn parse_context(&self, fields: &[String]) -> Result<BTreeMap<String, String>, RejectReason> {
         let mut context = BTreeMap::new();
-        if let Some(text) = self.columns.cell(fields, "context") {
+        if let Some(text) = self.event_columns.context.cell(fields) {
             context = parse_string_object(text).ok_or_else(|| {
                 RejectReason::for_field("context", "must be a JSON object of strings, as an export writes it")
             })?;
@@ -229,6 +264,10 @@ impl CsvEventSource {
         }
         Ok(context)
     }
+}
+
+fn parse_id(cell: Option<&str>) -> String {
+    cell.map_or_else(String::new, |text| unescape_csv_id(text.to_owned()))
 }
 
 fn parse_string_object(text: &str) -> Option<BTreeMap<String, String>> {
@@ -301,10 +340,9 @@ impl ImportSource for CsvEventSource {
 
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
         loop {
-            match self.pending.next(&self.multi_item) {
-                Some(Ok(event)) => return Ok(Some(self.complete_event(event))),
-                Some(Err(reason)) => return Ok(Some(SourceRow { line: self.line, record: Err(reason) })),
-                None => {}
+            if let Some(record) = self.pending.next(&self.multi_item) {
+                let record = record.and_then(|mut event| self.complete_event(&mut event).map(|()| event));
+                return Ok(Some(SourceRow { line: self.line, record }));
             }
             if let Some(event) = self.pending_list_events.next() {
                 return Ok(Some(SourceRow { line: self.line, record: Ok(event) }));
@@ -312,7 +350,24 @@ impl ImportSource for CsvEventSource {
             let record = self.records.next_record().map_err(|error| self.file.read_error(&error))?;
             let Some(DelimitedRecord { line, fields }) = record else { return Ok(None) };
             self.line = line;
-            if let Err(reason) = fields.and_then(|fields| self.queue_events(&fields)) {
+            let fields = match fields {
+                Ok(fields) => fields,
+                Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
+            };
+            // A record with one event needs no queue.
+            if !self.event_columns.has_item_lists && self.multi_item.is_plain() {
+                let mut record = self.parse_event(&fields);
+                if let Ok(event) = &mut record
+                    && let Err(reason) = self.complete_event(event)
+                {
+                    record = Err(reason);
+                }
+                self.records.recycle(fields);
+                return Ok(Some(SourceRow { line, record }));
+            }
+            let queued = self.queue_events(&fields);
+            self.records.recycle(fields);
+            if let Err(reason) = queued {
                 return Ok(Some(SourceRow { line, record: Err(reason) }));
             }
         }

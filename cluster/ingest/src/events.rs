@@ -13,14 +13,19 @@ use crate::object_mapper::{EventFormat, MappedEvent, ObjectMapper};
 use crate::object_reader::ObjectReader;
 use crate::row::{ImportSource, RejectReason, SourceRow, check_event, warn_if_float_id};
 use crate::time::TimestampParser;
+use crate::unused_keys::UnusedKeys;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::Event;
-use docent_types::context::UNDATED_KEY;
 use docent_types::currency::CURRENCY_KEY;
 use docent_types::id::user_or_visitor;
+use docent_types::legacy::reserved_keys::UNDATED_KEY;
 use docent_types::limits::MAX_ATTRIBUTES;
 use docent_types::schema::{INTERACTION, RATING};
 use std::collections::{HashMap, VecDeque};
+
+/// The number of bytes of the hash that a derived event id has, in hexadecimal.
+const DERIVED_ID_BYTES: usize = 8;
+const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 /// Defaults and parsing rules for every event of a source.
 #[derive(Clone, Debug)]
@@ -47,6 +52,17 @@ impl EventDefaults {
         fallback_time_ms: i64,
         warnings: &ImportWarnings,
     ) -> Result<Event, RejectReason> {
+        self.complete_in_place(&mut event, is_rating, fallback_time_ms, warnings)?;
+        Ok(event)
+    }
+
+    fn complete_in_place(
+        &self,
+        event: &mut Event,
+        is_rating: bool,
+        fallback_time_ms: i64,
+        warnings: &ImportWarnings,
+    ) -> Result<(), RejectReason> {
         if event.user_id.is_empty() && !event.session_id.is_empty() {
             event.user_id = user_or_visitor(None, Some(&event.session_id))?.unwrap_or_default();
             warnings.record("the line has no user, so it is stored for the guest session:ID of its order or session");
@@ -58,15 +74,14 @@ impl EventDefaults {
             event.r#type = self.default_type(is_rating, event.value.is_some(), warnings).to_owned();
         }
         if event.event_id.is_empty() {
-            event.event_id = derive_event_id(&event, is_rating || event.r#type == RATING);
+            event.event_id = derive_event_id(event, is_rating || event.r#type == RATING);
         }
         if event.timestamp_ms.is_none() {
             event.timestamp_ms = Some(self.timestamp_ms.unwrap_or(fallback_time_ms));
         }
         warn_if_float_id("user_id", &event.user_id, warnings);
         warn_if_float_id("item_id", &event.item_id, warnings);
-        check_event(&event, self.now_ms)?;
-        Ok(event)
+        check_event(event, self.now_ms)
     }
 
     /// Returns the type of an event that has none, and warns if a line in a file of ratings has no rating.
@@ -97,17 +112,19 @@ impl EventFileContext {
     }
 
     /// Completes an event as [`EventDefaults::complete_event`] does, with the file's modification time as the fallback.
-    pub(crate) fn complete_event(&self, event: Event, is_rating: bool, line: u64) -> SourceRow<Event> {
+    pub(crate) fn complete_event(&self, mut event: Event, is_rating: bool, line: u64) -> SourceRow<Event> {
+        SourceRow { line, record: self.complete_in_place(&mut event, is_rating).map(|()| event) }
+    }
+
+    /// Like [`EventFileContext::complete_event`], without the cost of moving the event.
+    pub(crate) fn complete_in_place(&self, event: &mut Event, is_rating: bool) -> Result<(), RejectReason> {
         let is_undated = event.timestamp_ms.is_none();
-        let mut record = self.defaults.complete_event(event, is_rating, self.input.modified_ms(), &self.warnings);
+        self.defaults.complete_in_place(event, is_rating, self.input.modified_ms(), &self.warnings)?;
         // Without the mark, the events of a whole file would seem to have come at once, as those of fake accounts do.
-        if is_undated
-            && let Ok(event) = &mut record
-            && event.context.len() < MAX_ATTRIBUTES
-        {
+        if is_undated && event.context.len() < MAX_ATTRIBUTES {
             event.context.insert(UNDATED_KEY.to_owned(), "1".to_owned());
         }
-        SourceRow { line, record }
+        Ok(())
     }
 
     /// Returns the note that explains which type events get when the file has none.
@@ -143,21 +160,31 @@ impl EventFileContext {
 /// a timestamp, so that a corrected rating replaces the original. 64 bits suffice, because ids need only be unique per
 /// user. Changing what is hashed would make a repeated import add duplicates.
 fn derive_event_id(event: &Event, is_rating: bool) -> String {
-    let mut hasher = blake3::Hasher::new();
+    // The bytes are those of `hash_field`. Hashing them in one call is several times faster than field by field.
+    let mut input = Vec::with_capacity(256);
+    let mut add_field = |bytes: &[u8]| {
+        input.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
+        input.extend_from_slice(bytes);
+    };
     for text in [&event.item_id, &event.r#type, &event.session_id, &event.recommendation_id] {
-        hash_field(&mut hasher, text.as_bytes());
+        add_field(text.as_bytes());
     }
     let is_timed_rating = is_rating && event.timestamp_ms.is_some();
     let hashed_value = if is_timed_rating { 0.0 } else { event.value.unwrap_or(0.0) };
-    hash_field(&mut hasher, &hashed_value.to_le_bytes());
-    hash_field(&mut hasher, &event.timestamp_ms.unwrap_or(-1).to_le_bytes());
-    hash_field(&mut hasher, &event.position.map_or(-1, i64::from).to_le_bytes());
-    // Release 0.2.0 derived its ids without the currency.
+    add_field(&hashed_value.to_le_bytes());
+    add_field(&event.timestamp_ms.unwrap_or(-1).to_le_bytes());
+    add_field(&event.position.map_or(-1, i64::from).to_le_bytes());
+    // The currency only describes the value, so a file keeps its ids whether or not that column is read.
     for (key, value) in event.context.iter().filter(|(key, _)| *key != CURRENCY_KEY) {
-        hash_field(&mut hasher, key.as_bytes());
-        hash_field(&mut hasher, value.as_bytes());
+        add_field(key.as_bytes());
+        add_field(value.as_bytes());
     }
-    hasher.finalize().to_hex()[..16].to_owned()
+    let mut id = String::with_capacity(2 * DERIVED_ID_BYTES);
+    for byte in &blake3::hash(&input).as_bytes()[..DERIVED_ID_BYTES] {
+        id.push(char::from(HEX_DIGITS[usize::from(byte >> 4)]));
+        id.push(char::from(HEX_DIGITS[usize::from(byte & 0x0f)]));
+    }
+    id
 }
 
 /// Hashes a field after its length, so that bytes cannot move from one field to the next without changing the hash.
@@ -172,6 +199,7 @@ pub struct JsonlEventSource {
     file: EventFileContext,
     reader: ObjectReader,
     mapper: ObjectMapper,
+    unused_keys: Box<UnusedKeys>,
     /// Whether a line without a type was read.
     has_untyped_events: bool,
     /// Whether a row of an export of Google Analytics 4 was read.
@@ -197,6 +225,7 @@ impl JsonlEventSource {
             warnings: file.warnings.clone(),
         };
         Ok(JsonlEventSource {
+            unused_keys: Box::new(UnusedKeys::new(&mapper, file.input.partition())),
             file,
             reader,
             mapper,
@@ -211,6 +240,7 @@ impl JsonlEventSource {
     #[must_use]
     pub fn with_format(mut self, format: EventFormat) -> JsonlEventSource {
         self.mapper.event_format = format;
+        *self.unused_keys = UnusedKeys::new(&self.mapper, self.file.input.partition());
         self
     }
 
@@ -301,7 +331,9 @@ impl ImportSource for JsonlEventSource {
 
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
         while self.pending_rows.is_empty() {
-            let Some(SourceRow { line, record }) = self.reader.next_object()? else { break };
+            let Some(SourceRow { line, record }) = self.reader.next_object_without(&mut self.unused_keys)? else {
+                break;
+            };
             match record {
                 Ok(object) => self.queue_events(line, object),
                 Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
@@ -439,5 +471,25 @@ nonsense
         assert_eq!(rows[0].record.as_ref().unwrap().event_id, "mine");
         assert_eq!(rows[1].record.as_ref().unwrap().event_id.len(), 16);
         assert!(rejection(&rows[2]).contains("malformed JSON"));
+    }
+
+    #[test]
+    fn a_derived_id_is_the_hash_of_the_fields_after_their_lengths() {
+        let event = Event {
+            item_id: "i".repeat(250),
+            r#type: "view".to_owned(),
+            value: Some(2.5),
+            timestamp_ms: Some(7),
+            session_id: "s".to_owned(),
+            context: [("device".to_owned(), "phone".to_owned())].into(),
+            ..Event::default()
+        };
+        let mut hasher = blake3::Hasher::new();
+        let texts = [event.item_id.as_bytes(), b"view", b"s", b""];
+        let numbers: [&[u8]; 3] = [&2.5f32.to_le_bytes(), &7i64.to_le_bytes(), &(-1i64).to_le_bytes()];
+        for field in texts.into_iter().chain(numbers).chain(["device", "phone"].map(str::as_bytes)) {
+            hash_field(&mut hasher, field);
+        }
+        assert_eq!(derive_event_id(&event, false), hasher.finalize().to_hex()[..16]);
     }
 }

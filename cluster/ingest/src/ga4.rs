@@ -61,13 +61,16 @@ pub(crate) const PLAN_NOTES: [&str; 3] = [
 /// The maximum number of visitors whose accounts are remembered. They take about 200 MB.
 pub const MAX_LINKED_VISITORS: usize = 1_000_000;
 
+/// Every row that [`is_export_row`] recognizes has one of these keys.
+pub(crate) const MARKER_KEYS: [&str; 2] = ["user_pseudo_id", "event_params"];
+
 /// Returns true if a record with these keys is a row of a GA4 export whose items are still in their list.
 ///
 /// BigQuery omits null values from JSON, so few keys are certain. A table that was flattened to one item in each row is
 /// an ordinary file.
 pub(crate) fn is_export_row(record: &JsonObject, map: &[(String, String)]) -> bool {
     let has_event = record.contains_key("event_name") && record.contains_key("event_timestamp");
-    if !has_event || !(record.contains_key("user_pseudo_id") || record.contains_key("event_params")) {
+    if !has_event || !MARKER_KEYS.iter().any(|key| record.contains_key(*key)) {
         return false;
     }
     match map.iter().find(|(field, _)| field == "item_id") {

@@ -18,7 +18,7 @@ struct FieldReader(Map<String, Value>);
 pub type JsonObject = Map<String, Value>;
 
 /// The maximum number of values in one line. A parsed value takes up to a hundred times the memory of its text.
-const MAX_VALUES: usize = 100_000;
+pub(crate) const MAX_VALUES: usize = 100_000;
 /// Above this, 64-bit floats cannot represent every whole number.
 const MAX_EXACT_FLOAT: f64 = (1u64 << 53) as f64;
 

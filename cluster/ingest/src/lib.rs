@@ -35,6 +35,7 @@
 //! | [`detection`] | telling from a sample what a file holds, and which column is which |
 //! | [`columns`] | mapping columns to fields |
 //! | [`object_mapper`] | mapping JSON keys to fields |
+//! | `unused_keys` | skipping the keys and columns that no event needs |
 //! | [`nested`] | making an event of each element of a list inside a record |
 //! | `nested_attributes` | making attributes of nested keys, and of lists of names and values |
 //! | `change_records` | taking the row out of a database's change record |
@@ -116,6 +117,7 @@ mod test_support;
 pub mod time;
 pub mod type_mapping;
 mod typed_header;
+mod unused_keys;
 pub mod upload;
 pub mod warnings;
 

@@ -11,6 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 pub const MAX_LINE_BYTES: usize = 20 << 20;
 /// The number of bytes that are kept of a line that is too long.
 const TRUNCATED_LINE_BYTES: usize = 64;
+/// The most memory that a reader keeps from one line for the next.
+pub(crate) const MAX_RECYCLED_BYTES: usize = 64 << 10;
+
 const UTF8_BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// One line without its line break.
@@ -44,19 +47,27 @@ impl InputLine {
     }
 }
 
-/// Reads lines, with support for looking ahead and pushing lines back.
+/// Reads lines, and can look ahead.
 pub struct LineReader {
     input: Box<dyn BufRead + Send>,
     line_number: u64,
     lookahead: VecDeque<InputLine>,
-    /// The number of lines that were returned and not pushed back.
+    /// The number of lines that were returned.
     lines_read: Arc<AtomicU64>,
+    /// The memory of an earlier line, for the next one.
+    spare_bytes: Vec<u8>,
 }
 
 impl LineReader {
     /// Creates a reader of the lines of `input`.
     pub fn new(input: Box<dyn BufRead + Send>) -> LineReader {
-        LineReader { input, line_number: 0, lookahead: VecDeque::new(), lines_read: Arc::default() }
+        LineReader {
+            input,
+            line_number: 0,
+            lookahead: VecDeque::new(),
+            lines_read: Arc::default(),
+            spare_bytes: Vec::new(),
+        }
     }
 
     /// Makes the reader keep the number of lines that it has returned in `lines_read`.
@@ -70,14 +81,6 @@ impl LineReader {
         self.input
     }
 
-    /// Puts lines back, to be read again in their order.
-    pub fn push_back_lines(&mut self, lines: impl DoubleEndedIterator<Item = InputLine>) {
-        for line in lines.rev() {
-            self.lines_read.store(line.number - 1, Relaxed);
-            self.lookahead.push_front(line);
-        }
-    }
-
     /// Returns the next line, or `None` at the end of the input.
     pub fn next_line(&mut self) -> std::io::Result<Option<InputLine>> {
         let line = match self.lookahead.pop_front() {
@@ -88,6 +91,13 @@ impl LineReader {
             self.lines_read.store(line.number, Relaxed);
         }
         Ok(line)
+    }
+
+    /// Takes back a line that is no longer needed, so that the next one needs no allocation.
+    pub(crate) fn recycle(&mut self, line: InputLine) {
+        if line.bytes.capacity() <= MAX_RECYCLED_BYTES {
+            self.spare_bytes = line.bytes;
+        }
     }
 
     /// Returns the line that is `skipped` lines after the next one, without consuming any.
@@ -105,7 +115,8 @@ impl LineReader {
     }
 
     fn read_line(&mut self) -> std::io::Result<Option<InputLine>> {
-        let mut bytes = Vec::new();
+        let mut bytes = std::mem::take(&mut self.spare_bytes);
+        bytes.clear();
         // The two extra bytes leave room for a line break of CR and LF.
         let mut limited_input = Read::by_ref(&mut self.input).take(MAX_LINE_BYTES as u64 + 2);
         let bytes_read = limited_input.read_until(b'\n', &mut bytes)?;

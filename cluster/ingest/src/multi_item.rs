@@ -19,18 +19,20 @@ pub struct MultiItemFormat {
 /// The events of one cell. They are made one at a time, because each has a copy of the line's other fields.
 #[derive(Debug, Default)]
 pub struct CellEvents {
-    /// The fields that all events of the cell share.
-    template: Event,
+    /// The items before the last one.
     items: std::vec::IntoIter<String>,
+    /// The event of the last item. The others copy its fields.
+    last_event: Option<Event>,
 }
 
 impl CellEvents {
     /// Returns the event of the next item.
     pub fn next(&mut self, format: &MultiItemFormat) -> Option<Result<Event, RejectReason>> {
-        let item_id = self.items.next()?;
-        let is_last = self.items.len() == 0;
-        let template = if is_last { std::mem::take(&mut self.template) } else { self.template.clone() };
-        Some(format.apply_type_suffix(Event { item_id, ..template }))
+        let event = match self.items.next() {
+            Some(item_id) => Event { item_id, ..self.last_event.clone()? },
+            None => self.last_event.take()?,
+        };
+        Some(format.apply_type_suffix(event))
     }
 }
 
@@ -40,20 +42,25 @@ impl MultiItemFormat {
         !self.item_suffixes.is_empty()
     }
 
+    /// Returns true if a cell is just the id of one item.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.separator.is_empty() && !self.has_types()
+    }
+
     /// Splits an event whose `item_id` holds a whole cell into one event per item.
     pub fn split_event(&self, mut event: Event) -> Result<CellEvents, RejectReason> {
-        let cell = std::mem::take(&mut event.item_id);
-        let items: Vec<String> = if self.separator.is_empty() {
-            vec![cell]
-        } else {
-            let items = cell.split(&self.separator).map(str::trim).filter(|item| !item.is_empty());
-            items.take(MAX_CELL_ITEMS + 1).map(str::to_owned).collect()
-        };
-        match items.len() {
-            0 => Err(RejectReason::for_field("item_id", "the cell contains no item")),
-            1..=MAX_CELL_ITEMS => Ok(CellEvents { template: event, items: items.into_iter() }),
-            _ => Err(RejectReason::for_field("item_id", format!("the cell contains more than {MAX_CELL_ITEMS} items"))),
+        let mut items = Vec::new();
+        if !self.separator.is_empty() {
+            let ids = event.item_id.split(&self.separator).map(str::trim).filter(|item| !item.is_empty());
+            items.extend(ids.take(MAX_CELL_ITEMS + 1).map(str::to_owned));
+            if items.len() > MAX_CELL_ITEMS {
+                let message = format!("the cell contains more than {MAX_CELL_ITEMS} items");
+                return Err(RejectReason::for_field("item_id", message));
+            }
+            event.item_id =
+                items.pop().ok_or_else(|| RejectReason::for_field("item_id", "the cell contains no item"))?;
         }
+        Ok(CellEvents { items: items.into_iter(), last_event: Some(event) })
     }
 
     fn apply_type_suffix(&self, mut event: Event) -> Result<Event, RejectReason> {

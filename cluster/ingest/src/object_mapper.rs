@@ -23,6 +23,9 @@ pub(crate) const ITEM_EXPORT_KEYS: [&str; 7] =
 pub(crate) const USER_EXPORT_KEYS: [&str; 8] =
     ["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms", "opt_out_periods"];
 
+/// The key of an event that names the currency of its value.
+pub(crate) const CURRENCY_FIELD: &str = "currency";
+
 /// What Google's tools write in place of a missing id.
 pub(crate) const NOT_SET: &str = "(not set)";
 
@@ -115,9 +118,9 @@ impl ObjectMapper {
 
     fn read_single_event(&self, object: JsonObject) -> Result<Option<MappedEvent>, RejectReason> {
         let mut mapped = self.map_fields(object, &columns::EVENT_FIELDS, &[])?;
-        let currency = mapped.unmapped.get("currency").and_then(Value::as_str).and_then(CurrencyCode::parse);
+        let currency = mapped.unmapped.get(CURRENCY_FIELD).and_then(Value::as_str).and_then(CurrencyCode::parse);
         if currency.is_some() {
-            mapped.unmapped.remove("currency");
+            mapped.unmapped.remove(CURRENCY_FIELD);
         }
         if !mapped.fields.contains_key("item_id")
             && !self.is_mapped("item_id")
@@ -126,7 +129,7 @@ impl ObjectMapper {
             return Err(RejectReason::for_field("item_id", format!("item_id is missing; {hint}")));
         }
         for key in mapped.unmapped.keys().filter(|key| !self.is_key_mapped(key)) {
-            self.warnings.record(format!("the field {key} is not used"));
+            self.warnings.record(unused_key_warning(key));
         }
         let is_rating = mapped.source_key("value").is_some_and(|key| self.is_rating_key(key));
         let Some(mut event) = self.convert_event(mapped)? else { return Ok(None) };
@@ -155,16 +158,17 @@ impl ObjectMapper {
         let unmapped_keys = object.keys().filter(|key| !self.is_key_mapped(key));
         let mut unmapped: JsonObject = unmapped_keys.map(|key| (key.clone(), Value::Null)).collect();
         let mut map = self.map.clone();
+        let mut candidates = KeyCandidates::new(&unmapped);
         for (field, synonyms) in columns::EVENT_FIELDS {
             if !self.is_mapped(field)
-                && let Some(key) = find_key(&unmapped, field, synonyms)
+                && let Some(key) = candidates.take(field, synonyms)
             {
                 unmapped.remove(&key);
                 map.push((field.to_owned(), key));
             }
         }
         for key in unmapped.keys() {
-            self.warnings.record(format!("the field {key} is not used"));
+            self.warnings.record(unused_key_warning(key));
         }
         map
     }
@@ -350,7 +354,7 @@ impl ObjectMapper {
     }
 
     /// Returns true if an explicit mapping names a top-level key, or leads into its value.
-    fn is_key_mapped(&self, key: &str) -> bool {
+    pub(crate) fn is_key_mapped(&self, key: &str) -> bool {
         self.map.iter().any(|(_, path)| nested::starts_with_key(path, key))
     }
 
@@ -403,9 +407,10 @@ impl ObjectMapper {
                 source_keys.push((field.clone(), key.clone()));
             }
         }
+        let mut candidates = KeyCandidates::new(&unmapped);
         for &(field, synonyms) in synonyms_by_field {
             if !self.is_mapped(field)
-                && let Some(key) = find_key(&unmapped, field, synonyms)
+                && let Some(key) = candidates.take(field, synonyms)
                 && let Some(value) = unmapped.remove(&key)
             {
                 fields.insert(field.to_owned(), value);
@@ -449,9 +454,8 @@ impl MappedObject {
         field: &str,
         convert: impl FnOnce(Value) -> Result<Value, String>,
     ) -> Result<(), RejectReason> {
-        if let Some(value) = self.fields.remove(field) {
-            let value = convert(value).map_err(|message| RejectReason::for_field(field, message))?;
-            self.fields.insert(field.to_owned(), value);
+        if let Some(value) = self.fields.get_mut(field) {
+            *value = convert(value.take()).map_err(|message| RejectReason::for_field(field, message))?;
         }
         Ok(())
     }
@@ -508,18 +512,36 @@ fn exported_name(field: &str) -> &str {
     }
 }
 
-/// Returns the key that holds a field: the field's own name if the object has it, or else the most preferred synonym.
-/// A field without synonyms has to be mapped.
-fn find_key(object: &JsonObject, field: &str, synonyms: &[&[&str]]) -> Option<String> {
-    if !synonyms.is_empty() && object.contains_key(field) {
-        return Some(field.to_owned());
+/// The keys of an object that no field has taken yet, each with its normalized name.
+struct KeyCandidates(Vec<(String, String)>);
+
+impl KeyCandidates {
+    fn new(object: &JsonObject) -> KeyCandidates {
+        KeyCandidates(object.keys().map(|key| (key.clone(), columns::normalize_name(key))).collect())
     }
-    for synonym in synonyms.iter().copied().flatten() {
-        if let Some(key) = object.keys().find(|key| columns::normalize_name(key) == *synonym) {
-            return Some(key.clone());
+
+    /// Removes and returns the key that holds a field: the field's own name, or else the most preferred synonym. A field
+    /// without synonyms has to be mapped.
+    fn take(&mut self, field: &str, synonyms: &[&[&str]]) -> Option<String> {
+        if synonyms.is_empty() || self.0.is_empty() {
+            return None;
         }
+        let mut index = self.0.iter().position(|(key, _)| key == field);
+        if index.is_none() {
+            let mut preferred_names = synonyms.iter().copied().flatten();
+            index = preferred_names.find_map(|synonym| self.0.iter().position(|(_, name)| name == synonym));
+        }
+        Some(self.0.remove(index?).0)
     }
-    None
+}
+
+fn find_key(object: &JsonObject, field: &str, synonyms: &[&[&str]]) -> Option<String> {
+    KeyCandidates::new(object).take(field, synonyms)
+}
+
+/// Returns the warning about a key from which no field of an event is taken.
+pub(crate) fn unused_key_warning(key: &str) -> String {
+    format!("the field {key} is not used")
 }
 
 /// Suggests the mapping for a record whose item ids seem to be inside a list.

@@ -9,6 +9,7 @@ use crate::parquet::ParquetRows;
 use crate::plausibility::shell_quote;
 use crate::row::SourceRow;
 use crate::sql_names::table_name;
+use crate::unused_keys::UnusedKeys;
 use std::io::Read;
 
 /// The number of bytes from which a JSON document is recognized.
@@ -46,11 +47,24 @@ impl ObjectReader {
     /// # Errors
     /// The rest of the file cannot be read.
     pub fn next_object(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
+        self.read_object(None)
+    }
+
+    /// Like [`ObjectReader::next_object`], but skips the keys that no event needs, and counts their warnings. Every
+    /// call of a reader must then be this one.
+    pub(crate) fn next_object_without(&mut self, unused: &mut UnusedKeys) -> Result<Option<SourceRow<JsonObject>>> {
+        self.read_object(Some(unused))
+    }
+
+    fn read_object(&mut self, unused: Option<&mut UnusedKeys>) -> Result<Option<SourceRow<JsonObject>>> {
         let mut row = match &mut self.format {
-            ObjectFormat::JsonLines(lines) => next_json_line(lines, self.may_have_tombstone)
+            ObjectFormat::JsonLines(lines) => next_json_line(lines, self.may_have_tombstone, unused)
                 .map_err(|error| IngestError::read_failed(self.input.name(), &error))?,
             ObjectFormat::Parquet(rows) => {
-                let row = rows.next_row()?;
+                let row = match unused {
+                    Some(unused) => rows.next_row_without(unused)?,
+                    None => rows.next_row()?,
+                };
                 self.input.set_position(rows.progress(self.input.size_bytes()));
                 row
             }
@@ -94,12 +108,21 @@ pub(crate) fn reject_json_document(input: &InputFile) -> Result<()> {
     )))
 }
 
-fn next_json_line(lines: &mut LineReader, may_have_tombstone: bool) -> std::io::Result<Option<SourceRow<JsonObject>>> {
+fn next_json_line(
+    lines: &mut LineReader,
+    may_have_tombstone: bool,
+    unused: Option<&mut UnusedKeys>,
+) -> std::io::Result<Option<SourceRow<JsonObject>>> {
     while let Some(line) = lines.next_line()? {
         let is_tombstone = may_have_tombstone && line.bytes.trim_ascii() == b"null";
         if !line.is_blank() && !is_tombstone {
-            let record = line.text().and_then(|text| json::parse_object(text.as_bytes()));
-            return Ok(Some(SourceRow { line: line.number, record }));
+            let record = line.text().and_then(|text| match unused.and_then(|unused| unused.parse_line(text)) {
+                Some(object) => Ok(object),
+                None => json::parse_object(text.as_bytes()),
+            });
+            let row = SourceRow { line: line.number, record };
+            lines.recycle(line);
+            return Ok(Some(row));
         }
     }
     Ok(None)

@@ -28,7 +28,7 @@ pub(crate) use values::OrderStatus;
 use crate::columns::{EVENT_FIELDS, FieldSynonyms, ITEM_FIELDS};
 use crate::row::{ImportRecord, SourceRow};
 use docent_proto::v1::Event;
-use docent_types::order_line::{REMOVED_KEY, REVISION_KEY};
+use docent_types::legacy::reserved_keys::{REMOVED_KEY, REVISION_KEY};
 
 /// The fields of an order line. They have no synonyms, because [`crate::detection`] chooses all their columns.
 pub(crate) const ORDER_FIELDS: [FieldSynonyms; 24] = [

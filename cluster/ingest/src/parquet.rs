@@ -16,11 +16,14 @@ use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::json::JsonObject;
 use crate::row::{RejectReason, SourceRow};
+use crate::unused_keys::UnusedKeys;
 use assemble::{ColumnCursor, RowShape};
 use pages::{BoundedFile, PageLimits, PageMemory};
 use parquet::basic::Compression;
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
+use parquet::schema::types::Type;
+use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -32,6 +35,11 @@ type RowResult = Result<JsonObject, RejectReason>;
 /// Decodes the rows of a file. [`ParquetRows`] counts them, so that a decoder that ends early is noticed.
 trait RowDecoder: Send {
     fn next_row(&mut self) -> Result<Option<RowResult>, ParquetError>;
+
+    /// Leaves out the columns that no event needs. It must come before the first row.
+    fn skip_columns(&mut self, _unused: &mut UnusedKeys) -> Result<(), ParquetError> {
+        Ok(())
+    }
 }
 
 /// The rows of one file. The end is reported only after as many rows as the file's footer announces.
@@ -71,6 +79,18 @@ impl ParquetRows {
         Err(read_error(&self.name, &format!("it ended after {} of {} rows{cause}", self.rows_read, self.row_count)))
     }
 
+    /// Like [`ParquetRows::next_row`], but does not decode the columns that no event needs.
+    pub(crate) fn next_row_without(&mut self, unused: &mut UnusedKeys) -> Result<Option<SourceRow<JsonObject>>> {
+        if self.rows_read == 0 {
+            catch_panic(|| self.decoder.skip_columns(unused)).map_err(|reason| read_error(&self.name, &reason))?;
+        }
+        let row = self.next_row()?;
+        if let Some(SourceRow { record: Ok(_), .. }) = row {
+            unused.count_skipped();
+        }
+        Ok(row)
+    }
+
     /// Scales `total` by the share of the rows that have been read.
     pub(crate) fn progress(&self, total: u64) -> u64 {
         let rows_read = u128::from(self.rows_read.min(self.row_count));
@@ -99,6 +119,8 @@ struct FileDecoder {
     file: Arc<BoundedFile>,
     metadata: ParquetMetaData,
     shape: RowShape,
+    /// The top-level columns that `shape` leaves out.
+    skipped_columns: HashSet<String>,
     limits: PageLimits,
     next_group: usize,
     rows_left_in_group: i64,
@@ -117,6 +139,7 @@ impl FileDecoder {
         Ok(FileDecoder {
             file: Arc::new(file),
             shape: RowShape::from_schema(metadata.file_metadata().schema())?,
+            skipped_columns: HashSet::new(),
             metadata,
             limits,
             next_group: 0,
@@ -132,6 +155,9 @@ impl FileDecoder {
         let group = self.metadata.row_group(self.next_group);
         let row_count = usize::try_from(group.num_rows())?;
         for (index, column) in group.schema_descr().columns().iter().enumerate() {
+            if column.path().parts().first().is_some_and(|name| self.skipped_columns.contains(name)) {
+                continue;
+            }
             let chunk = group.column(index);
             let pages = decompress::open_pages(self.file.clone(), chunk, row_count, self.limits.page_bytes)?;
             self.columns.push(ColumnCursor::new(column.clone(), self.memory.meter(pages, column)));
@@ -153,5 +179,14 @@ impl RowDecoder for FileDecoder {
         self.rows_left_in_group -= 1;
         self.memory.start_row();
         self.shape.read_row(&mut self.columns).map(Some)
+    }
+
+    fn skip_columns(&mut self, unused: &mut UnusedKeys) -> Result<(), ParquetError> {
+        let schema = self.metadata.file_metadata().schema();
+        self.skipped_columns = unused.select_columns(schema.get_fields().iter().map(|field| field.name()));
+        let mut fields = schema.get_fields().to_vec();
+        fields.retain(|field| !self.skipped_columns.contains(field.name()));
+        self.shape = RowShape::from_schema(&Type::group_type_builder(schema.name()).with_fields(fields).build()?)?;
+        Ok(())
     }
 }

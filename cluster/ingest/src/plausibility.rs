@@ -51,7 +51,7 @@ impl ReadingCorrection {
     pub fn to_flags(&self) -> String {
         let mut flags = Vec::from_iter(self.query.as_ref().map(|sql| format!("--sql {}", shell_quote(sql))));
         for (field, column) in &self.map {
-            flags.push(format!("--map {}", shell_quote(&format!("{field}={column}"))));
+            flags.push(format!("--map {}", shell_quote(&crate::columns::format_map_pair(field, column))));
         }
         flags.extend(self.event_type.map(|name| format!("--type {name}")));
         flags.extend(self.unrated.map(|value| format!("--unrated {value}")));

@@ -133,13 +133,14 @@ impl<S: ImportSource> ImportSource for PreviewedSource<S> {
         if let Some(row) = self.preview_rows.pop_front() {
             return Ok(Some(row));
         }
-        let Some(mut row) = self.source.next_row()? else { return Ok(None) };
+        let mut next = self.source.next_row();
         if let Some(transform) = &mut self.transform {
-            row.record = row.record.and_then(transform);
+            let Some(row) = next? else { return Ok(None) };
+            next = Ok(Some(SourceRow { line: row.line, record: row.record.and_then(transform) }));
         }
-        if let Some(filter) = &mut self.personal_data {
-            filter.apply_to_rows([&mut row]);
+        if let (Some(filter), Ok(Some(row))) = (&mut self.personal_data, &mut next) {
+            filter.apply_to_rows([row]);
         }
-        Ok(Some(row))
+        next
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::error::{IngestError, Result};
 use crate::file::PartitionColumn;
-use crate::lines::{InputLine, LineReader};
+use crate::lines::{InputLine, LineReader, MAX_RECYCLED_BYTES};
 use crate::row::RejectReason;
 use docent_api::uploads::MAX_DELIMITER_BYTES;
 
@@ -14,6 +14,12 @@ const MAX_RECORD_LINES: usize = 200;
 const MAX_RECORD_BYTES: usize = 1 << 20;
 /// The maximum number of fields of one record. Each takes memory even if it is empty.
 const MAX_FIELDS: usize = 10_000;
+
+/// The delimiters that are detected, in order of preference.
+const DELIMITERS: [&str; 5] = [",", "\t", ";", "|", "::"];
+
+/// The number of bytes within which detection looks for the end of a header that has line breaks.
+const MAX_HEADER_BYTES: usize = 64 << 10;
 
 /// The quoting convention of a delimited file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,6 +54,8 @@ pub struct DelimitedReader {
     /// The number of the last line that was found not to close an open quote. Remembering it keeps a file in which
     /// every line opens a quote from being searched again for each line.
     searched_until: u64,
+    /// The memory of an earlier record, for the next one.
+    spare_fields: Vec<String>,
 }
 
 impl DelimitedReader {
@@ -61,6 +69,7 @@ impl DelimitedReader {
             is_header_next: false,
             max_record_lines: MAX_RECORD_LINES,
             searched_until: 0,
+            spare_fields: Vec::new(),
         }
     }
 
@@ -100,15 +109,24 @@ impl DelimitedReader {
         }
     }
 
+    /// Takes back the fields of a record that is no longer needed, so that the next one needs no allocations.
+    pub(crate) fn recycle(&mut self, fields: Vec<String>) {
+        if fields.iter().map(String::capacity).sum::<usize>() <= MAX_RECYCLED_BYTES {
+            self.spare_fields = fields;
+        }
+    }
+
     fn parse_record(&mut self, first: InputLine) -> std::io::Result<DelimitedRecord> {
         let line = first.number;
+        let spare_fields = std::mem::take(&mut self.spare_fields);
         let fields = match first.text() {
             Err(reason) => Err(reason),
-            Ok(text) => match split_fields(text, &self.delimiter, self.quotes) {
+            Ok(text) => match split_into(spare_fields, text, &self.delimiter, self.quotes) {
                 Some(fields) => Ok(fields),
                 None => self.parse_multiline_record(&first)?,
             },
         };
+        self.lines.recycle(first);
         Ok(DelimitedRecord { line, fields: fields.and_then(|fields| self.append_partition_columns(fields)) })
     }
 
@@ -161,52 +179,92 @@ pub fn parse_delimiter(text: &str) -> Result<&str, String> {
     Ok(if matches!(text, "\\t" | "tab") { "\t" } else { text })
 }
 
-/// Detects the delimiter that splits the first line into the most fields; defaults to a comma.
-pub fn detect_delimiter(line: &str, quotes: QuoteStyle) -> &'static str {
-    let mut best = ",";
-    for candidate in ["\t", ";", "|", "::"] {
-        if count_fields(line, candidate, quotes) > count_fields(line, best, quotes) {
-            best = candidate;
+/// Detects the delimiter of the lines that follow, without consuming any.
+pub(crate) fn peek_delimiter(lines: &mut LineReader, quotes: QuoteStyle) -> std::io::Result<&'static str> {
+    let mut head = lines.peek(0)?.and_then(|line| line.text().ok()).unwrap_or_default().to_owned();
+    for skipped in 1..=MAX_RECORD_LINES {
+        if head.len() > MAX_HEADER_BYTES
+            || DELIMITERS.iter().all(|delimiter| split_fields(&head, delimiter, quotes).is_some())
+        {
+            break;
         }
+        let Some(Ok(text)) = lines.peek(skipped)?.map(InputLine::text) else { break };
+        head.push('\n');
+        head.push_str(text);
     }
-    best
+    Ok(detect_delimiter(&head, quotes))
 }
 
-fn count_fields(line: &str, delimiter: &str, quotes: QuoteStyle) -> usize {
-    split_fields(line, delimiter, quotes).map_or(0, |fields| fields.len())
+/// Detects the delimiter that splits the first record of `head` into the most fields; defaults to a comma. One that
+/// explains the record's quotes is preferred, because the others may be part of a quoted heading.
+pub fn detect_delimiter(head: &str, quotes: QuoteStyle) -> &'static str {
+    // Of equal candidates, the last is returned.
+    let best = DELIMITERS.into_iter().rev().max_by_key(|delimiter| {
+        let fields = split_first_record(head, delimiter, quotes).unwrap_or_default();
+        let explains_quotes = fields.len() > 1 && fields.iter().all(|field| !field.contains('"'));
+        (explains_quotes, fields.len())
+    });
+    best.unwrap_or(DELIMITERS[0])
+}
+
+/// Splits the first line, and as many more as it takes to close its quotes.
+fn split_first_record(head: &str, delimiter: &str, quotes: QuoteStyle) -> Option<Vec<String>> {
+    let mut end = 0;
+    for line in head.split_inclusive('\n').take(MAX_RECORD_LINES + 1) {
+        end += line.len();
+        let fields = split_fields(&head[..end], delimiter, quotes);
+        if fields.is_some() || end > MAX_HEADER_BYTES {
+            return fields;
+        }
+    }
+    None
 }
 
 /// Splits `text` into fields, or returns `None` if a quote is not closed.
 ///
 /// As in the `csv` crate, text after a closing quote is kept. Splitting stops at one field more than a record may have.
 pub fn split_fields(text: &str, delimiter: &str, quotes: QuoteStyle) -> Option<Vec<String>> {
-    if quotes == QuoteStyle::None {
-        return Some(text.split(delimiter).take(MAX_FIELDS + 1).map(str::to_owned).collect());
-    }
-    let mut fields = Vec::with_capacity(4);
+    split_into(Vec::new(), text, delimiter, quotes)
+}
+
+/// Like [`split_fields`], but overwrites `fields`.
+fn split_into(mut fields: Vec<String>, text: &str, delimiter: &str, quotes: QuoteStyle) -> Option<Vec<String>> {
     let mut rest = text;
-    loop {
-        let mut field = String::new();
-        if let Some(quoted) = rest.strip_prefix('"') {
-            rest = read_quoted(quoted, quotes, &mut field)?;
+    let mut count = 0;
+    while count <= MAX_FIELDS {
+        if count == fields.len() {
+            fields.push(String::new());
         }
-        let Some((unquoted, after_delimiter)) = rest.split_once(delimiter) else {
+        let field = &mut fields[count];
+        count += 1;
+        field.clear();
+        if quotes != QuoteStyle::None
+            && let Some(quoted) = rest.strip_prefix('"')
+        {
+            rest = read_quoted(quoted, quotes, field)?;
+        }
+        let Some(end) = find_delimiter(rest, delimiter) else {
             field.push_str(rest);
-            fields.push(field);
-            return Some(fields);
+            break;
         };
-        field.push_str(unquoted);
-        fields.push(field);
-        if fields.len() > MAX_FIELDS {
-            return Some(fields);
-        }
-        rest = after_delimiter;
+        field.push_str(&rest[..end]);
+        rest = &rest[end + delimiter.len()..];
+    }
+    fields.truncate(count);
+    Some(fields)
+}
+
+fn find_delimiter(text: &str, delimiter: &str) -> Option<usize> {
+    match delimiter.as_bytes() {
+        // Setting up the search for a text takes longer than scanning an ordinary field.
+        &[wanted] => text.bytes().position(|byte| byte == wanted),
+        _ => text.find(delimiter),
     }
 }
 
 /// Appends the content of a quoted field to `field`. `rest` starts after the opening quote. Returns the text after the
 /// closing quote, or `None` if there is no closing quote.
-fn read_quoted<'a>(mut rest: &'a str, quotes: QuoteStyle, field: &mut String) -> Option<&'a str> {
+pub(crate) fn read_quoted<'a>(mut rest: &'a str, quotes: QuoteStyle, field: &mut String) -> Option<&'a str> {
     loop {
         let end = rest.find(|c: char| c == '"' || (c == '\\' && quotes == QuoteStyle::Backslash))?;
         field.push_str(&rest[..end]);
@@ -225,7 +283,13 @@ fn read_quoted<'a>(mut rest: &'a str, quotes: QuoteStyle, field: &mut String) ->
     }
 }
 
-/// Reads the next record as the header of the file `name`, and trims its column names.
+/// Returns the name of a column. A spreadsheet wraps a long heading with line breaks, which stand for spaces.
+pub(crate) fn column_name(heading: &str) -> String {
+    let lines = heading.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
+    lines.collect::<Vec<_>>().join(" ")
+}
+
+/// Reads the next record as the header of the file `name`, and returns the names of its columns.
 pub fn read_header(records: &mut DelimitedReader, name: &str) -> Result<Vec<String>> {
     match records.next_record() {
         Err(error) => Err(IngestError::read_failed(name, &error)),
@@ -234,7 +298,7 @@ pub fn read_header(records: &mut DelimitedReader, name: &str) -> Result<Vec<Stri
             Err(IngestError::unreadable(format!("{name}:{line}: {reason}")))
         }
         Ok(Some(DelimitedRecord { fields: Ok(fields), .. })) => {
-            Ok(fields.iter().map(|field| field.trim().to_owned()).collect())
+            Ok(fields.iter().map(|heading| column_name(heading)).collect())
         }
     }
 }
@@ -322,5 +386,32 @@ mod tests {
             let parsed: Vec<Vec<String>> = records.into_iter().map(|record| record.fields.unwrap()).collect();
             prop_assert_eq!(parsed, rows);
         }
+    }
+
+    #[test]
+    fn a_heading_may_have_line_breaks_and_other_delimiters() {
+        for delimiter in DELIMITERS {
+            for position in 0..3 {
+                let mut headings = vec!["item_id", "title"];
+                let mut names = headings.clone();
+                headings.insert(position, "\"Price, net; a, b, c \r\n\n(EUR)\"");
+                names.insert(position, "Price, net; a, b, c (EUR)");
+                let text = format!("{}\n{}\n", headings.join(delimiter), ["1", "2", "3"].join(delimiter));
+                assert_eq!(detect_delimiter(&text, QuoteStyle::Doubled), delimiter, "{text}");
+
+                let mut lines = LineReader::new(Box::new(std::io::Cursor::new(text)));
+                assert_eq!(peek_delimiter(&mut lines, QuoteStyle::Doubled).unwrap(), delimiter);
+                let mut records = DelimitedReader::new(lines, delimiter, QuoteStyle::Doubled);
+                assert_eq!(read_header(&mut records, "file").unwrap(), names);
+                let row = records.next_record().unwrap().unwrap();
+                assert_eq!((row.line, row.fields.unwrap().len()), (4, 3));
+            }
+        }
+    }
+
+    #[test]
+    fn nothing_of_a_recycled_record_shows_in_the_next() {
+        let earlier = vec!["earlier".to_owned(); 4];
+        assert_eq!(split_into(earlier, "\"a\",", ",", QuoteStyle::Doubled).unwrap(), ["a", ""]);
     }
 }

@@ -5,6 +5,7 @@ use crate::messages::truncate_message;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_types::import::MAX_REMOVED_FIELDS;
+use docent_types::legacy::reserved_keys::REVISION_KEY;
 use docent_types::limits::{MAX_ID_BYTES, MAX_NAME_BYTES};
 use docent_types::personal_data::{PersonalFieldKind, PersonalFields};
 use docent_types::pseudonym::has_pseudonym_form;
@@ -100,7 +101,7 @@ impl ImportRecord for v1::Event {
     }
 
     fn ordering_key(&self) -> Option<&str> {
-        self.context.contains_key(docent_types::order_line::REVISION_KEY).then_some(self.event_id.as_str())
+        self.context.contains_key(REVISION_KEY).then_some(self.event_id.as_str())
     }
 
     fn is_removal(&self) -> bool {
@@ -439,9 +440,9 @@ pub(crate) fn warn_if_float_id(field: &str, id: &str, warnings: &ImportWarnings)
 
 /// Validates an event as the cluster will, so that errors can name their line. `now_ms` bounds future timestamps.
 pub fn check_event(event: &v1::Event, now_ms: i64) -> Result<(), RejectReason> {
-    UserId::new(&event.user_id)?;
-    ItemId::new(&event.item_id)?;
-    EventId::new(&event.event_id)?;
+    UserId::validate(&event.user_id)?;
+    ItemId::validate(&event.item_id)?;
+    EventId::validate(&event.event_id)?;
     if !event.r#type.is_empty() {
         event::validate_name("type", &event.r#type)?;
     }

@@ -17,7 +17,7 @@ use crate::personal_data::PersonalDataFilter;
 use crate::row::{EntityUpdate, ImportEntity, ImportRecord, RejectReason, warn_if_float_id};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::{Event, Item, User};
-use docent_types::context::UNDATED_KEY;
+use docent_types::legacy::reserved_keys::UNDATED_KEY;
 use docent_types::schema::{AttributeSchema, AttributeTypes, INTERACTION};
 use encoding_rs::Encoding;
 

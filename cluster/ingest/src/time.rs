@@ -75,6 +75,12 @@ impl TimestampParser {
 /// As [`TimestampParser::parse`].
 pub fn parse(text: &str, unit: TimestampUnit) -> Result<i64, String> {
     let text = text.trim();
+    // These are PostgreSQL's ends of time.
+    match text {
+        "infinity" => return Ok(jiff::Timestamp::MAX.as_second() * 1_000),
+        "-infinity" => return Ok(0),
+        _ => {}
+    }
     let Ok(number) = text.parse::<f64>() else { return parse_date(text) };
     if !number.is_finite() || number.abs() > 1e19 {
         return Err(format!("{text:?} is not a time"));
@@ -301,5 +307,11 @@ mod tests {
         for bad in ["%H:%M", "%!", "yesterday"] {
             assert!(validate_format(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn the_infinities_of_postgresql_are_the_ends_of_time() {
+        assert_eq!(parse("infinity", TimestampUnit::Auto), parse_date("9999-12-31"));
+        assert_eq!(parse("-infinity", TimestampUnit::Auto), Ok(0));
     }
 }

@@ -59,8 +59,8 @@ pub struct KafkaArgs {
     #[arg(long, value_enum, default_value_t)]
     pub kind: RecordKind,
     /// Map fields to JSON keys, with dots for nested keys: --map user_id=who.id,item_id=sku
-    #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=KEY,...")]
-    pub map: Vec<(String, String)>,
+    #[arg(long, value_parser = columns::parse_map_pairs, value_name = "FIELD=KEY,...")]
+    pub map: Vec<columns::MapPairs>,
     /// Form of the records of events
     #[arg(long, value_enum, default_value_t)]
     format: EventFormatFlag,
@@ -193,7 +193,7 @@ impl KafkaArgs {
     pub fn stream_format(&self) -> Result<StreamFormat> {
         let defaults = self.events.defaults(&self.text)?;
         Ok(StreamFormat {
-            map: self.map.clone(),
+            map: self.map.concat(),
             event_format: self.format.into(),
             encoding: self.text.encoding,
             defaults,

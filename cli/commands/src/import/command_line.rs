@@ -2,6 +2,7 @@
 
 use crate::error::CliError;
 use crate::import::inputs::InputLocation;
+use docent_ingest::columns::{format_map_pair, parse_map_pairs};
 use docent_ingest::plausibility::{CONFIRM_FLAG, DoubtfulReading, ReadingCorrection, shell_quote};
 use reqwest::Url;
 use std::collections::BTreeMap;
@@ -181,7 +182,9 @@ fn remove_replaced_flags(words: &[String], correction: &ReadingCorrection) -> Ve
             continue;
         }
         let value = word.get(flag.len() + 1..).or_else(|| rest.next()).unwrap_or_default();
-        let pairs: Vec<&str> = value.split(',').filter(|pair| !is_replaced(pair, correction)).collect();
+        let mut pairs = parse_map_pairs(value).unwrap_or_default();
+        pairs.retain(|(field, column)| !is_replaced(field, column, correction));
+        let pairs: Vec<String> = pairs.iter().map(|(field, column)| format_map_pair(field, column)).collect();
         if flag == "--map" && !pairs.is_empty() {
             kept.extend([flag.to_owned(), pairs.join(",")]);
         }
@@ -189,7 +192,6 @@ fn remove_replaced_flags(words: &[String], correction: &ReadingCorrection) -> Ve
     kept
 }
 
-fn is_replaced(pair: &str, correction: &ReadingCorrection) -> bool {
-    let (field, column) = pair.split_once('=').unwrap_or_default();
-    correction.map.iter().any(|(new_field, new_column)| new_field == field.trim() || new_column == column.trim())
+fn is_replaced(field: &str, column: &str, correction: &ReadingCorrection) -> bool {
+    correction.map.iter().any(|(new_field, new_column)| new_field == field || new_column == column)
 }

@@ -122,7 +122,8 @@ async fn check_events(
 pub fn describe_event(event: &Event) -> String {
     let Event { user_id, item_id, r#type, value, timestamp_ms, .. } = event;
     let value = value.map(|value| format!(" {value}")).unwrap_or_default();
-    format!("user {user_id}, item {item_id}, {type}{value}, {}", output::format_time(timestamp_ms.unwrap_or_default()))
+    let time = output::format_time(timestamp_ms.unwrap_or_default());
+    output::single_line(&format!("user {user_id}, item {item_id}, {type}{value}, {time}"))
 }
 
 /// Adds an inferred rating type to the cluster's schema, and returns a note on the result.

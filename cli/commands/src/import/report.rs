@@ -128,7 +128,8 @@ impl ImportReport {
     /// Records a rejected line, and returns the text to print unless too many have been printed already.
     pub fn record_rejection(&mut self, source: &str, line: u64, reason: &RejectReason) -> Result<Option<String>> {
         self.rejected_count += 1;
-        let text = format!("{source}:{line}: {reason}");
+        // The reason may quote the input, which must neither add lines nor control the terminal that shows them.
+        let text = output::single_line(&format!("{source}:{line}: {reason}"));
         if let Some((path, file)) = &mut self.rejects_file {
             writeln!(file, "{text}").map_err(|error| CliError::io("write", path, &error))?;
         }
@@ -273,6 +274,7 @@ fn format_warnings(source: &SourceSummary) -> impl Iterator<Item = String> + '_ 
         .warnings
         .iter()
         .map(|(warning, lines)| format!("{}: {}: {warning}", source.name, output::pluralize(*lines, "line")))
+        .map(|text| output::single_line(&text))
 }
 
 /// Returns a notice about skipped records of deleted items or erased users, if there were any.

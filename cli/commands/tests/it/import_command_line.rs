@@ -38,3 +38,12 @@ fn a_printed_command_repeats_a_query_instead_of_naming_its_result() {
     let expected = "docent import a.db --sql=A && docent import csv a.db --sql=B --unrated 0";
     assert_eq!(correct(&command, "query 2"), expected);
 }
+
+#[test]
+fn a_correction_keeps_and_replaces_columns_with_commas() {
+    let words = split("docent import csv f.csv --map user_id=Name,full,item_id=SKU,child");
+    let command = ImportCommandLine { words, has_subcommand: true, ..ImportCommandLine::default() };
+    let map = vec![("item_id".to_owned(), "SKU, parent".to_owned())];
+    let corrected = command.corrected("f.csv", &ReadingCorrection { map, ..ReadingCorrection::default() }).unwrap();
+    assert_eq!(corrected, "docent import csv f.csv --map user_id=Name,full --map 'item_id=SKU, parent'");
+}

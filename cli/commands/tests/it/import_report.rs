@@ -26,3 +26,15 @@ fn exactly_as_many_rejections_as_allowed_do_not_fail_the_import() {
     report.record_rejection("f", 1, &RejectReason::for_line("malformed")).unwrap();
     assert!(report.finish(output::OutputFormat::Json).is_ok());
 }
+
+#[test]
+fn a_rejection_is_one_line_without_control_characters() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("rejects");
+    let mut report = ImportReport::new(1, Some(&path), false).unwrap();
+    let reason = RejectReason::for_field("\x1b[2Jsize\r\nf.csv:9", "is\u{202e} too long");
+    let printed = report.record_rejection("f.csv", 1, &reason).unwrap().unwrap();
+    assert_eq!(printed, r"f.csv:1: \u001b[2Jsize\u000d\u000af.csv:9: is\u202e too long");
+    report.finish(output::OutputFormat::Json).unwrap();
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), printed + "\n");
+}

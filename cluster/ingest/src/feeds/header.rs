@@ -236,7 +236,7 @@ impl FeedColumns {
             columns.find_missing_content(&indexes);
         }
         let mut copied = if format.keeps_other_columns { columns.unused_indexes() } else { Vec::new() };
-        for column in &context.options.kept_columns {
+        for column in &crate::columns::rejoin_names(&context.options.kept_columns, &columns.header) {
             copied.push(find_named_column(context, &columns.header, &indexes, column)?);
         }
         for index in copied {

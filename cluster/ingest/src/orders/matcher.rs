@@ -12,7 +12,8 @@ use crate::row::{EntityUpdate, ImportSource, SourceRow, check_item};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_types::item::Item;
-use docent_types::order_line::{PRODUCT_KEY, UNKNOWN_PRODUCT_ID};
+use docent_types::legacy::reserved_keys::PRODUCT_KEY;
+use docent_types::order_line::UNKNOWN_PRODUCT_ID;
 use std::collections::{HashMap, HashSet};
 
 /// The attribute of an item whose title came from an order, and its value.

@@ -23,11 +23,11 @@ use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::currency::CurrencyCode;
 use docent_types::event::validate_timestamp;
 use docent_types::experiment::SESSION_IS_ORDER;
-use docent_types::limits::{MAX_ID_BYTES, MAX_TEXT_BYTES};
-use docent_types::order_line::{
-    CANCELLATION_TYPE, LINE_ID_PREFIX, MOVED_TO_OTHER_USER, NO_PRODUCT_ID_KEY, ORDERED_MS_KEY, OrderSource,
-    REMOVED_KEY, RETURN_TYPE, REVISION_KEY, STORE_KEY, UNKNOWN_PRODUCT_ID, VISITOR_KEY,
+use docent_types::legacy::reserved_keys::{
+    MOVED_TO_OTHER_USER, NO_PRODUCT_ID_KEY, ORDERED_MS_KEY, REMOVED_KEY, REVISION_KEY, STORE_KEY, VISITOR_KEY,
 };
+use docent_types::limits::{MAX_ID_BYTES, MAX_TEXT_BYTES};
+use docent_types::order_line::{CANCELLATION_TYPE, LINE_ID_PREFIX, OrderSource, RETURN_TYPE, UNKNOWN_PRODUCT_ID};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

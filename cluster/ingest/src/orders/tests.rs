@@ -326,7 +326,7 @@ fn a_guests_line_belongs_to_its_visitor_unless_the_cookie_is_no_id() {
     );
     let users = Vec::from_iter(cluster.events.iter().map(|event| event.user_id.as_str()));
     assert_eq!(users, ["publishable:v1", "publishable:v1", "session:2", "session:3", "kim"]);
-    assert_eq!(cluster.events[4].context[docent_types::order_line::VISITOR_KEY], "v2");
+    assert_eq!(cluster.events[4].context[docent_types::legacy::reserved_keys::VISITOR_KEY], "v2");
 }
 
 #[test]

@@ -316,3 +316,18 @@ fn a_row_that_is_too_large_is_rejected_on_its_own() {
     assert!(rows[0].is_ok());
     assert!(rows[1].as_ref().unwrap_err().message.contains("larger than 32 MiB"));
 }
+
+#[test]
+fn unused_columns_are_skipped_and_counted() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let fields = "required group raw { required int64 a; required int64 b; } required int64 user_id; \
+                  required int64 warehouse; required int64 item_id;";
+    write_file(file.path(), fields, (0..5).map(|column| Integers(vec![column, 10 + column]).required()).collect());
+    let input = InputFile::open(file.path()).unwrap();
+    let mut source = JsonlEventSource::open(input, &[], crate::test_support::event_defaults()).unwrap();
+    let events = std::iter::from_fn(|| source.next_row().unwrap()).map(|row| row.record.unwrap());
+    let ids: Vec<String> = events.map(|event| format!("{} {}", event.user_id, event.item_id)).collect();
+    assert_eq!(ids, ["2 4", "12 14"]);
+    let counts = source.warnings().counts();
+    assert_eq!([counts["the field raw is not used"], counts["the field warehouse is not used"]], [2, 2]);
+}

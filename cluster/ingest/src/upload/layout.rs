@@ -117,13 +117,14 @@ impl UploadLayout {
         };
 
         let input = layout.head_input(head).map_err(to_api_error)?;
-        let first_line = input.lines().map_err(to_api_error)?.next_line().ok().flatten();
-        let first_line = first_line.as_ref().and_then(|line| line.text().ok()).unwrap_or_default();
+        let mut lines = input.lines().map_err(to_api_error)?;
+        let first_line = lines.peek(0).ok().flatten();
+        let first_line = first_line.and_then(|line| line.text().ok()).unwrap_or_default();
         let looks_like_json = folders::is_json_lines(input.path()) || first_line.trim_start().starts_with('{');
         let detected_format = if looks_like_json { UploadFormat::Jsonl } else { UploadFormat::Csv };
         layout.format = layout.options.format.unwrap_or(detected_format);
         if layout.delimiter.is_empty() {
-            layout.delimiter = records::detect_delimiter(first_line, layout.quote_style()).to_owned();
+            layout.delimiter = records::peek_delimiter(&mut lines, layout.quote_style()).unwrap_or(",").to_owned();
         }
         Ok(layout)
     }

@@ -151,5 +151,5 @@ pub(super) async fn import_generated(
     report.plan_steps(3);
     pipeline::run("items", generated::item_source(Arc::clone(&dataset)), target, options, report).await?;
     pipeline::run("users", generated::user_source(Arc::clone(&dataset)), target, options, report).await?;
-    pipeline::run("events", GeneratedEventSource::new(dataset), target, options, report).await
+    pipeline::run_events(GeneratedEventSource::new(dataset), target, options, report).await
 }

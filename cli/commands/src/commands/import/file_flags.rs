@@ -21,8 +21,8 @@ use docent_runtime::{Clock, SystemClock};
 pub(super) struct DelimitedFileFlags {
     /// Map fields to columns, by name or 1-based number: --map user_id=uid,item_id=3. FIELD==TEXT gives a
     /// constant, and attributes.NAME=COLUMN names an attribute
-    #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=COLUMN,...")]
-    map: Vec<(String, String)>,
+    #[arg(long, value_parser = columns::parse_map_pairs, value_name = "FIELD=COLUMN,...")]
+    map: Vec<columns::MapPairs>,
     /// Field delimiter of one or more characters; "\t" is a tab [default: detected from the first line: , ; | :: or
     /// tab]
     #[arg(long, default_value = "", hide_default_value = true)]
@@ -193,7 +193,7 @@ impl DelimitedFileFlags {
             delimiter: delimiter.to_owned(),
             quotes: self.quotes.into(),
             has_header: !self.no_header,
-            map: self.map.clone(),
+            map: self.map.concat(),
             context_columns: context.to_vec(),
             multi_item: MultiItemFormat::default(),
         })

@@ -70,8 +70,8 @@ pub(super) enum FileCommand {
         files: Vec<InputLocation>,
         /// Map fields to JSON keys, with dots for nested keys: --map user_id=who.id,item_id=sku. A key that leads
         /// through a list, such as items.sku, makes an event of each element; items.0.sku takes the first
-        #[arg(long, value_delimiter = ',', value_parser = columns::parse_map, value_name = "FIELD=KEY,...")]
-        map: Vec<(String, String)>,
+        #[arg(long, value_parser = columns::parse_map_pairs, value_name = "FIELD=KEY,...")]
+        map: Vec<columns::MapPairs>,
         /// Form of the records
         #[arg(long, value_enum, default_value_t)]
         format: EventFormatFlag,
@@ -155,7 +155,7 @@ pub(super) async fn import(
             check_item_names(&sample_tables(&inputs, &delimited.dialect(&[])?), false)?;
         }
         FileCommand::Jsonl { map, queries, .. } if !queries.has_queries() => {
-            let dialect = CsvDialect { map: map.clone(), ..CsvDialect::default() };
+            let dialect = CsvDialect { map: map.concat(), ..CsvDialect::default() };
             check_item_names(&sample_tables(&inputs, &dialect), false)?;
         }
         _ => {}
@@ -203,12 +203,18 @@ pub(super) async fn import_inputs(
                 return Err(CliError::usage("merges cannot be undone").with_hint("leave out --merge-visitors"));
             }
             let visitor_links = merge_visitors.then(VisitorLinks::default);
-            let dialect = CsvDialect { map: map.clone(), ..CsvDialect::default() };
+            let dialect = CsvDialect { map: map.concat(), ..CsvDialect::default() };
             for input in inputs {
                 let defaults = events.defaults(text)?;
                 let file = match format {
                     EventFormatFlag::Auto => EventFile::plan(input, &dialect, UploadFormat::Jsonl, defaults, report)?,
-                    _ => EventFile::new(input, &dialect, UploadFormat::Jsonl, defaults, ReadingPlan::from_map(map)),
+                    _ => EventFile::new(
+                        input,
+                        &dialect,
+                        UploadFormat::Jsonl,
+                        defaults,
+                        ReadingPlan::from_map(&dialect.map),
+                    ),
                 };
                 if file.plan.has_orders() {
                     orders::import(|| file.open_orders(), target, options, report).await?;
@@ -321,7 +327,7 @@ async fn import_planned_events(
     let is_read_only = target.is_dry_run || target.is_undo;
     let source = map_types(Box::new(source), target).await?;
     let source = preview_events(source, plan, target.cluster, is_read_only, report).await?;
-    pipeline::run("events", source, target, options, report).await
+    pipeline::run_events(source, target, options, report).await
 }
 
 /// Previews how the attributes of users or items will be stored, then imports them. `kind` names them in the report.

@@ -154,7 +154,7 @@ fn cell_expression(column: &str, type_name: &str, time_zone: Option<&TimeZone>) 
     }
     let time = match time_zone.and_then(TimeZone::iana_name).filter(|_| type_name == LOCAL_TIME_TYPE) {
         Some(zone) if zone.contains('/') => format!("{column} AT TIME ZONE '{zone}'"),
-        // A name such as CET is also an abbreviation with a fixed offset. The colon asks for the zone, as it does in TZ.
+        // A name such as CET is also an abbreviation with a fixed offset. The colon asks for the zone, as in TZ.
         Some(zone) => format!("{column} AT TIME ZONE ':{zone}'"),
         None => column.to_owned(),
     };

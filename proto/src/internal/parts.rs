@@ -22,5 +22,6 @@ pub struct StorePartRequest {
     /// The position of this piece in the part.
     pub offset: u64,
     /// At most 1 MiB of a backup, or one chunk.
+    #[serde(with = "docent_types::codec::byte_string")]
     pub content: Vec<u8>,
 }

@@ -2,7 +2,7 @@
 
 use super::added_field::FieldMarker;
 use super::numbered::{FieldReader, ScopeKind};
-use super::{BASE_FORMAT, decode_error, is_readable_format, unsupported_format_error};
+use super::{BASE_FORMAT, byte_string, decode_error, is_readable_format, unsupported_format_error};
 use crate::ErrorKind;
 use postcard::{Error, Result};
 use prost::encoding::WireType;
@@ -227,7 +227,10 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         value
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value> {
+        if name == byte_string::MARKER && self.fields.is_none() {
+            return self.deserialize_bytes(visitor);
+        }
         visitor.visit_newtype_struct(self)
     }
 

@@ -9,7 +9,7 @@ use super::offsets::PartitionOffsets;
 use super::report::{ConnectorReport, ProblemSource};
 use docent_commands::error::{Result, is_transient};
 use docent_commands::import::pipeline::send_with_retries;
-use docent_commands::import::sender::BatchSender;
+use docent_commands::import::sender::{BatchSender, SendAttempt};
 use docent_ingest::batch::{BatchResult, RecordOutcome};
 use docent_ingest::row::ImportRecord;
 use docent_types::Error;
@@ -127,9 +127,9 @@ struct ReportingSender<'a, S> {
 }
 
 impl<T: Sync, S: BatchSender<T>> BatchSender<T> for ReportingSender<'_, S> {
-    fn send_batch<'a>(&'a self, node: usize, batch: &'a [T]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+    fn send_batch<'a>(&'a self, attempt: SendAttempt, batch: &'a [T]) -> BoxFuture<'a, Result<BatchResult, Error>> {
         async move {
-            let result = self.sender.send_batch(node, batch).await;
+            let result = self.sender.send_batch(attempt, batch).await;
             let cause = match &result {
                 Ok(sent) => sent.outcomes.iter().find_map(failure_to_retry),
                 Err(error) => is_transient(error).then_some(error.message.as_str()),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     impl BatchSender<Event> for ScriptedCluster<'_> {
-        fn send_batch<'a>(&'a self, _: usize, batch: &'a [Event]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+        fn send_batch<'a>(&'a self, _: SendAttempt, batch: &'a [Event]) -> BoxFuture<'a, Result<BatchResult, Error>> {
             async move {
                 let item = batch[0].item_id.as_str();
                 match item {

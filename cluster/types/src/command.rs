@@ -2,6 +2,7 @@
 //!
 //! Applying a command must be deterministic, so the proposer puts timestamps and settings into the command.
 
+use crate::append::{AppendPolicy, EventBatch, FoldStep};
 use crate::backup::{ErasureListEntry, RestoreId};
 use crate::codec::{FieldSince34, FieldSince35, FieldSince36, after_namespace};
 use crate::collection::StorageShare;
@@ -24,27 +25,16 @@ use crate::user_vector::{SkippedUserVectors, UserVectorRow};
 use crate::write_timing::WriteTiming;
 use serde::{Deserialize, Serialize};
 
-/// The `received_ms` of a [`UserCommand::Append`] whose events are the rows of a file or a table, which may have been
-/// read before. None of them has got its timestamp from the gateway.
-pub const SOURCE_APPEND_RECEIVED_MS: i64 = i64::MIN + 1;
-/// The first format whose replicas know [`SOURCE_APPEND_RECEIVED_MS`], and mark the rows of deleted events.
-pub const SOURCE_APPEND_FORMAT: u8 = 35;
-/// The `received_ms` of a [`UserCommand::Append`] that combines several requests. Any of its events may have got its
-/// timestamp from the gateway.
-pub const SHARED_APPEND_RECEIVED_MS: i64 = i64::MIN;
-/// The first format whose replicas know [`SHARED_APPEND_RECEIVED_MS`].
-pub const SHARED_APPEND_FORMAT: u8 = 35;
-
 /// A command of a user shard's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum UserCommand {
-    /// Appends events, if the user's consent allows it. An event whose `(user, event_id)` is already stored is ignored.
+    /// [`AppendPolicy::Keep`] in [format 35](crate::legacy).
     Append {
         /// The events, in the order in which the client sent them.
         #[serde(with = "after_namespace")]
         events: Vec<Event>,
-        /// The time of receipt by the proposer's clock, in milliseconds since 1970, or [`SHARED_APPEND_RECEIVED_MS`],
-        /// or [`SOURCE_APPEND_RECEIVED_MS`].
+        /// The time of receipt by the proposer's clock, in milliseconds since 1970, or a constant of
+        /// [`crate::legacy`].
         received_ms: i64,
     },
     /// Creates users or replaces their attributes.
@@ -133,17 +123,13 @@ pub enum UserCommand {
         updates: Vec<UserUpdate>,
         options: UpdateOptions,
     },
-    /// Imports events from an export. They are stored even if the user has since opted out of collection, because they
-    /// were collected with consent. Events of unknown users are `NotCollected`, because a user who is missing from an
-    /// export was erased while it ran.
+    /// [`AppendPolicy::FromExport`] in [format 35](crate::legacy).
     ImportEvents {
         /// The events to import. An event whose `(user, event_id)` is already stored is ignored.
         #[serde(with = "after_namespace")]
         events: Vec<Event>,
     },
-    /// Like [`UserCommand::Append`], but replaces an existing event whose value differs, such as a corrected rating. It
-    /// must be wrapped in [`UserCommand::Idempotent`], or a delayed retry could bring an old value back. The state of
-    /// an [order line](crate::order_line) replaces or removes the whole event.
+    /// [`AppendPolicy::Replace`] in [format 35](crate::legacy).
     ReplaceEvents {
         /// The events, in the order in which the client sent them.
         #[serde(with = "after_namespace")]
@@ -245,6 +231,13 @@ pub enum UserCommand {
     KeepResults { slot: Slot, contributions: Vec<UserContribution>, command: Box<UserCommand> },
     /// Adds hints to the directory of orders, in the slots of their keys. Since format 35.
     RegisterOrders(Vec<OrderHint>),
+    /// Stores events, as far as consent and erasures allow it. Since format 36.
+    AppendEvents { events: EventBatch, policy: AppendPolicy },
+    /// Moves single events into blocks, which changes nothing that a reader sees. Since format 36.
+    FoldEvents(FoldStep),
+    /// Deletes the named events of these users, like [`UserCommand::DeleteEvents`] for an import that is undone. It
+    /// skips users who are being merged or are aliases. Since format 36.
+    UndoEvents { events: Vec<(UserId, Vec<EventId>)> },
 }
 
 impl UserCommand {
@@ -271,7 +264,10 @@ impl UserCommand {
                 }
                 true
             }
-            UserCommand::StoreRecommendations { .. } => return Some(StorageShare::Browsers),
+            UserCommand::AppendEvents { events, .. } if !events.has_browser_events() => true,
+            UserCommand::AppendEvents { .. } | UserCommand::StoreRecommendations { .. } => {
+                return Some(StorageShare::Browsers);
+            }
             UserCommand::PutProfiles { .. } | UserCommand::ImportUsers { .. } | UserCommand::PutVectors { .. } => true,
             UserCommand::RegisterOrders(_) => true,
             UserCommand::ImportUpdates { updates, .. } => {
@@ -360,6 +356,16 @@ pub enum UserOutcome {
     Superseded,
     /// `PutVectors` was applied, except to the rows at these indexes.
     VectorsStored(SkippedUserVectors<u32>),
+    /// The result of `FoldEvents`. If its budget ran out, the pass has not advanced.
+    Folded {
+        record_count: u64,
+        is_complete: bool,
+    },
+    /// The result of `UndoEvents`, with the indexes of the users who were skipped.
+    Undone {
+        event_count: u64,
+        redirected: Vec<u32>,
+    },
 }
 
 /// A command of an item shard's log.
@@ -426,6 +432,9 @@ pub enum ItemCommand {
         /// If true, the shard also records the values that a line confirms, and the expiry of an item that it hides.
         #[serde(with = "FieldSince34::<5>")]
         tracks_listing: bool,
+        /// If true, the shard extends its index of the slots that each import has touched.
+        #[serde(with = "FieldSince36::<6>")]
+        indexes_slots: bool,
     },
     /// Reverts an import's changes to the items of `slots`. It may stop early, and its outcome says where.
     UndoImport {
@@ -547,6 +556,7 @@ pub struct RestoreChunk {
     pub chunk_number: u64,
     /// Records in key order, framed by `docent-shard`: at most 1 MiB, or a single larger record. The first chunk is
     /// empty and only closes the shard to other writes.
+    #[serde(with = "crate::codec::byte_string")]
     pub records: Vec<u8>,
     /// Set if the leader has removed the records of erased users, which the backup's digest still covers.
     pub unfiltered: Option<UnfilteredDigest>,

@@ -12,8 +12,6 @@ pub const LOCATION_KEY: &str = "place";
 pub const HOUR_KEY: &str = "hour";
 /// The context key for one of the [`WEEKDAYS`].
 pub const WEEKDAY_KEY: &str = "weekday";
-/// The context key with which an import marks the events that had no time of their own. It is no feature.
-pub const UNDATED_KEY: &str = "undated";
 /// Values of [`WEEKDAY_KEY`].
 pub const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 

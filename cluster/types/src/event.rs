@@ -1,9 +1,12 @@
 //! Events: what a user did with an item.
 
 use crate::error::{Error, Result};
+use crate::event_record::EventSequence;
+use crate::event_source::{BROWSER_SOURCE, BrowserMark, Origin};
 use crate::id::{EventId, ItemId, UserId};
 use crate::limits;
 use crate::merge::MergeLink;
+use crate::order_line::OrderLine;
 use crate::pseudonym::has_valid_id_length;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -11,14 +14,15 @@ use std::sync::Arc;
 
 /// An interaction of a user with an item. Two events with the same `(user_id, event_id)` are duplicates, whatever their
 /// other fields are.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+///
+/// It is stored and logged in [blocks](crate::event_block). In other messages it has the form of [`crate::legacy`].
+#[derive(Clone, Debug, PartialEq)]
 pub struct Event {
     /// The id that the client chose, or one that the gateway generated if there was none.
     pub event_id: EventId,
     pub user_id: UserId,
     pub item_id: ItemId,
     /// The type, 1 to 64 bytes: `view`, `click`, `purchase`, `rating`, or the client's own.
-    #[serde(rename = "type")]
     pub event_type: Arc<str>,
     /// An optional finite number, such as the stars of a rating, the price of a purchase or the seconds of a view.
     pub value: Option<f32>,
@@ -34,9 +38,120 @@ pub struct Event {
     pub context: BTreeMap<String, String>,
     /// The number of the import that added the event. See [`crate::import`].
     pub import: Option<u32>,
+    pub origin: Origin,
+    pub kind: EventKind,
+}
+
+/// What an event is, with the fields that only this kind has. `Text` is the type of their texts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum EventKind<Text = String> {
+    /// A view, a click, a rating or anything else that a user does with one item.
+    #[default]
+    Action,
+    /// The seen items of one list, in their order of arrival. There is at least one, and the event has no context.
+    Impressions(Vec<Impression<Text>>),
+    /// A line of an order, or its cancellation or return. At least one of its fields is set.
+    Order(Box<OrderLine<Text>>),
+}
+
+/// The fields in which the impressions of one list can differ.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Impression<Text = String> {
+    pub item_id: Text,
+    /// Counted from 1.
+    pub position: u32,
+    pub timestamp_ms: i64,
+    /// The place of the event that added the item. The shard sets it.
+    pub sequence: EventSequence,
+    pub browser: Option<BrowserMark>,
+    pub import: Option<u32>,
+}
+
+impl<Text> EventKind<Text> {
+    /// Returns what the event says about its order, if anything.
+    pub fn order(&self) -> Option<&OrderLine<Text>> {
+        match self {
+            EventKind::Order(line) => Some(line),
+            _ => None,
+        }
+    }
+
+    /// Changes what a single event says about its order. It is an action if nothing remains.
+    pub fn change_order(&mut self, change: impl FnOnce(&mut OrderLine<Text>))
+    where
+        Text: Default,
+    {
+        if let EventKind::Order(line) = self {
+            change(line);
+            if line.is_empty() {
+                *self = EventKind::Action;
+            }
+        } else if matches!(self, EventKind::Action) {
+            let mut line = OrderLine::default();
+            change(&mut line);
+            if !line.is_empty() {
+                *self = EventKind::Order(Box::new(line));
+            }
+        }
+    }
+
+    /// Borrows or copies the texts.
+    pub fn map_texts<'a, Other>(&'a self, map: impl Fn(&'a Text) -> Other) -> EventKind<Other> {
+        match self {
+            EventKind::Action => EventKind::Action,
+            EventKind::Order(line) => EventKind::Order(Box::new(line.map_texts(map))),
+            EventKind::Impressions(impressions) => {
+                let mapped = impressions.iter().map(|seen| {
+                    let Impression { position, timestamp_ms, sequence, browser, import, .. } = *seen;
+                    Impression { item_id: map(&seen.item_id), position, timestamp_ms, sequence, browser, import }
+                });
+                EventKind::Impressions(mapped.collect())
+            }
+        }
+    }
 }
 
 impl Event {
+    /// Creates a backend's action without any optional field.
+    pub fn new(event_id: EventId, user_id: UserId, item_id: ItemId, event_type: Arc<str>, timestamp_ms: i64) -> Event {
+        Event {
+            event_id,
+            user_id,
+            item_id,
+            event_type,
+            value: None,
+            timestamp_ms,
+            session_id: None,
+            recommendation_id: None,
+            position: None,
+            context: BTreeMap::new(),
+            import: None,
+            origin: Origin::default(),
+            kind: EventKind::Action,
+        }
+    }
+
+    /// Returns true if a backend says that this event came from a browser.
+    pub fn is_relayed_from_browser(&self) -> bool {
+        self.context.get(BROWSER_SOURCE.0).is_some_and(|source| source == BROWSER_SOURCE.1)
+    }
+
+    /// Returns true if the event is marked as a browser's claim.
+    pub fn has_browser_mark(&self) -> bool {
+        self.origin.browser.is_some()
+    }
+
+    /// Marks a validated event as a browser's claim.
+    pub fn set_browser_mark(&mut self, mark: BrowserMark) {
+        self.context.remove(BROWSER_SOURCE.0);
+        self.origin.browser = Some(mark);
+    }
+
+    /// Returns the numbers of the import that created a stored event, and of the later ones that had it too.
+    pub fn imports(&self) -> impl Iterator<Item = u32> {
+        self.import.into_iter().chain(self.origin.later_imports.as_slice().iter().copied())
+    }
+
     /// Validates all fields except the ids, which their constructors validate. `now_ms` is the receiving node's clock.
     pub fn validate(&self, now_ms: i64) -> Result<()> {
         validate_name("type", &self.event_type)?;
@@ -162,19 +277,13 @@ mod tests {
     use super::*;
 
     fn event() -> Event {
-        Event {
-            event_id: EventId::new("e").unwrap(),
-            user_id: UserId::new("u").unwrap(),
-            item_id: ItemId::new("i").unwrap(),
-            event_type: "view".into(),
-            value: None,
-            timestamp_ms: 1_000,
-            session_id: None,
-            recommendation_id: None,
-            position: None,
-            context: BTreeMap::new(),
-            import: None,
-        }
+        Event::new(
+            EventId::new("e").unwrap(),
+            UserId::new("u").unwrap(),
+            ItemId::new("i").unwrap(),
+            "view".into(),
+            1_000,
+        )
     }
 
     fn field_of(event: Event) -> Option<String> {

@@ -10,9 +10,11 @@
 //! | [`opt_out_periods`] | the times at which a person had opted out of collection |
 //! | [`product`] | products, whose variants are items |
 //! | [`variant_fit`] | how well a variant fits a page, a cart or a customer |
-//! | [`event_source`] | the mark of the events that browsers have sent |
-//! | [`packed_impressions`] | the impressions of one list as one event |
-//! | [`order_line`] | the marks of the events that are states of an order line |
+//! | [`event_record`], [`event_block`] | borrowed events, and the blocks in which they are stored |
+//! | [`append`] | the commands that store events and fold them into blocks |
+//! | [`event_source`] | where an event came from |
+//! | [`packed_impressions`] | the ids of impressions |
+//! | [`order_line`] | what an event says about its order |
 //! | [`order_owner`] | the search for the users who have an order |
 //! | [`pseudonym`] | the text forms of the pseudonyms that replace user, session and event ids |
 //! | [`schema`] | the meaning of event types, and the types of attributes |
@@ -69,6 +71,7 @@
 //! | [`quality`] | the quality gate that compares a new model with the live one |
 //! | [`error`] | the error type that crosses process boundaries |
 //! | [`codec`] | the binary encoding of records and messages |
+//! | [`legacy`] | events and commands in the layouts of earlier formats |
 //! | [`limits`] | the size limits that clients can reach |
 //! | [`sabotage`] | the switch for planted bugs, which no ordinary build contains |
 
@@ -76,6 +79,7 @@ pub mod admission;
 pub mod ancillary;
 pub mod anonymity;
 pub mod api_key;
+pub mod append;
 pub mod arrivals;
 pub mod audience;
 pub mod backup;
@@ -91,6 +95,8 @@ pub mod context;
 pub mod currency;
 pub mod error;
 pub mod event;
+pub mod event_block;
+pub mod event_record;
 pub mod event_source;
 pub mod experiment;
 pub mod goal;
@@ -100,6 +106,7 @@ pub mod history_items;
 pub mod id;
 pub mod import;
 pub mod item;
+pub mod legacy;
 pub mod limits;
 pub mod list_kind;
 pub mod listing;

@@ -1,16 +1,14 @@
 //! The keys and messages by which a gateway finds the users under whom an order is stored.
 //! See `docs/design/feedback-and-orders.md#the-owner-of-an-order`.
 
-use crate::context::UNDATED_KEY;
 use crate::event::Event;
+use crate::event_record::EventRecord;
 use crate::id::{EventId, UserId};
-use crate::order_line::{ORDER_SESSION_KEY, ORDERED_MS_KEY, OrderSource};
+use crate::order_line::OrderSource;
 use crate::shard::Slot;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The first format that has the directory of orders.
-pub const ORDER_OWNERS_FORMAT: u8 = 35;
 /// How far the time of a backend's report may be from that of the order's lines, in seconds.
 pub const REPORT_WINDOW_S: u64 = 86_400;
 /// With more hints than this in the window, or in one second, the number and that time identify no order.
@@ -32,32 +30,21 @@ pub struct NamedOrder<'a> {
 }
 
 impl<'a> NamedOrder<'a> {
-    /// Returns `None` for an event of no order, and for any claim of a browser. `context` looks up a context entry.
-    pub fn read(
-        event_type: &str,
-        timestamp_ms: i64,
-        session_id: Option<&'a str>,
-        context: impl Fn(&str) -> Option<&'a str>,
-    ) -> Option<NamedOrder<'a>> {
-        if !ORDER_TYPES.contains(&event_type) {
+    /// Returns `None` for an event of no order, and for any claim of a browser.
+    pub fn read(event: &EventRecord<'a>) -> Option<NamedOrder<'a>> {
+        if !ORDER_TYPES.contains(&event.event_type) || event.is_from_browser() {
             return None;
         }
-        let name = context(ORDER_SESSION_KEY).or(session_id)?;
-        let is_report = match OrderSource::of(&context, false) {
-            OrderSource::Browser => return None,
-            source => matches!(source, OrderSource::Backend | OrderSource::Collector),
-        };
-        if context(UNDATED_KEY).is_some() {
-            return Some(NamedOrder { name, ordered_s: 0, is_report });
-        }
-        let ordered_ms: i64 = context(ORDERED_MS_KEY).and_then(|text| text.parse().ok()).unwrap_or(timestamp_ms);
+        let name = event.order().and_then(|line| line.order_session).or(event.session_id)?;
+        let is_report = matches!(event.order_source(), OrderSource::Backend | OrderSource::Collector);
+        let ordered_ms = if event.origin.is_undated { 0 } else { event.ordered_ms().unwrap_or(event.timestamp_ms) };
         Some(NamedOrder { name, ordered_s: u64::try_from(ordered_ms / 1_000).unwrap_or(0), is_report })
     }
 
-    /// Like [`NamedOrder::read`], for a decoded event.
+    /// Like [`NamedOrder::read`], for an owned event.
     pub fn from_event(event: &'a Event) -> Option<NamedOrder<'a>> {
-        let context = |key: &str| event.context.get(key).map(String::as_str);
-        NamedOrder::read(&event.event_type, event.timestamp_ms, event.session_id.as_deref(), context)
+        let may_name_order = event.session_id.is_some() || event.order().is_some();
+        if may_name_order && ORDER_TYPES.contains(&&*event.event_type) { NamedOrder::read(&event.into()) } else { None }
     }
 
     /// Returns false if the order has only a date, or no time at all.

@@ -5,8 +5,9 @@
 
 mod value_forms;
 
-use crate::context::{LOCATION_KEY, UNDATED_KEY};
+use crate::context::LOCATION_KEY;
 use crate::experiment::{ORDER_ID_KEY, SESSION_IS_ORDER};
+use crate::legacy::reserved_keys::UNDATED_KEY;
 use crate::schema::attribute::TAG_SEPARATOR;
 use crate::store_row::STORE_CODE;
 use serde::{Deserialize, Serialize};

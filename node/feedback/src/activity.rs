@@ -17,9 +17,10 @@ use crate::meaning::{ClassifiedEvent, OrderTypes};
 use crate::results::{ImpressionKey, ResultRole, earliest_report_ms};
 use crate::user_events::scan_user_events;
 use docent_placement::hash::fingerprint;
-use docent_shard::layout::record::{EventRecord, decode};
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
+use docent_types::event_block::EventBlock;
+use docent_types::event_record::EventRecord;
 use docent_types::history_items::MAX_HISTORY_IDS;
 use docent_types::order_line::UNKNOWN_PRODUCT_ID;
 use docent_types::schema::Schema;
@@ -106,20 +107,14 @@ impl UserActivity {
         }
     }
 
-    /// Adds the events of encoded `records`, whatever their timestamps. It skips those up to `read_sequence`, which the
+    /// Adds the events of an encoded block, whatever their timestamps. It skips those up to `read_sequence`, which the
     /// store already had when the activity was read. `schema` must be the one with which it was read.
     ///
     /// # Errors
     /// Fails if a record is corrupt. The activity must then be discarded.
-    pub fn add_records(
-        &mut self,
-        shard: &UserShard,
-        schema: &Schema,
-        records: &[bytes::Bytes],
-        read_sequence: u64,
-    ) -> Result<()> {
-        for record in records {
-            self.push_record(shard, schema, record, read_sequence + 1)?;
+    pub fn add_records(&mut self, shard: &UserShard, schema: &Schema, block: &[u8], read_sequence: u64) -> Result<()> {
+        for record in EventBlock::decode(block)?.events() {
+            self.push_record(shard, schema, &record?, read_sequence + 1)?;
         }
         // The stable sort takes linear time, because nearly all events are in order already.
         self.events.sort_by_key(|event| event.sort_key(&self.item_ids));
@@ -234,8 +229,14 @@ impl UserActivity {
         self.events.push(ActivityEvent::new(shard, schema, event, &self.early_refunds, item_id_range, type_index));
     }
 
-    fn push_record(&mut self, shard: &UserShard, schema: &Schema, encoded: &[u8], min_sequence: u64) -> Result<()> {
-        decode::<EventRecord<'_>>("event", encoded)?.for_each_event(|record| {
+    fn push_record(
+        &mut self,
+        shard: &UserShard,
+        schema: &Schema,
+        stored: &EventRecord<'_>,
+        min_sequence: u64,
+    ) -> Result<()> {
+        stored.for_each_event(|record| {
             if record.sequence.log_index >= min_sequence {
                 self.push(shard, schema, &ClassifiedEvent::new(record, schema, OrderTypes::Preference));
             }

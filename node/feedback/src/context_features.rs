@@ -2,10 +2,9 @@
 //! model is served with the features that it was trained on.
 
 use docent_placement::hash::fingerprint;
-use docent_types::context::{ContextFeature, EncodedContext, LOCATION_KEY, UNDATED_KEY};
+use docent_types::context::{ContextFeature, EncodedContext, LOCATION_KEY};
 use docent_types::currency::CURRENCY_KEY;
-use docent_types::event_source::{BROWSER_MARK_KEY, LATER_IMPORTS_KEY};
-use docent_types::order_line;
+use docent_types::legacy::reserved_keys::is_reserved_key;
 use docent_types::schema::Schema;
 use docent_types::schema::attribute::{AttributeType, parse_location};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,15 +18,12 @@ pub fn context_feature(key: &str, value: &str) -> ContextFeature {
 }
 
 /// Encodes the context of an event or a request. The location is parsed as coordinates; all other keys become features.
-/// The mark of a browser's event is left out, because no request has it.
 pub fn encode_context<'a>(context: impl Iterator<Item = (&'a str, &'a str)>) -> EncodedContext {
     let mut encoded = EncodedContext::default();
     for (key, value) in context {
         if key == LOCATION_KEY {
             encoded.location = parse_location(value).map(|degrees| degrees.map(|degree| degree as f32));
-        } else if ![BROWSER_MARK_KEY, CURRENCY_KEY, LATER_IMPORTS_KEY, UNDATED_KEY].contains(&key)
-            && !order_line::STORED_KEYS.contains(&key)
-        {
+        } else if key != CURRENCY_KEY && !is_reserved_key(key) {
             encoded.features.push(context_feature(key, value));
         }
     }

@@ -11,7 +11,7 @@ use crate::sales::{SalesEvent, UserSales};
 use docent_placement::ExperimentHasher;
 use docent_placement::hash::fingerprint;
 use docent_shard::layout::key::{self, RecordKind};
-use docent_shard::layout::record::{EventRecord, UserRecord, check_stored_id, decode};
+use docent_shard::layout::record::{UserRecord, check_stored_id, decode};
 use docent_shard::users::enrollments::{FULL_CONSENT, scan_enrollments};
 use docent_shard::{StateView, UserShard};
 use docent_types::experiment::results::{ArmCounts, ExperimentCounts, PerMetric};
@@ -166,8 +166,7 @@ pub fn count_experiment(
 }
 
 /// Counts the recent events of the users of the first of `slots`, as if all lists had been part of an experiment.
-/// The context's request comes from [`CountRequest::for_sample`]. `has_covariates` says whether the cluster's format
-/// allows an [`EarlierOutcome`].
+/// The context's request comes from [`CountRequest::for_sample`].
 ///
 /// # Errors
 /// Fails if the store cannot be read or a record is corrupt.
@@ -176,13 +175,11 @@ pub fn sample_traffic(
     view: &dyn StateView,
     slots: SlotRange,
     context: CountContext<'_>,
-    has_covariates: bool,
 ) -> Result<TrafficSample> {
     let mut sample = TrafficSample::new(context.counted_at_ms);
     let mut read_count = 0;
     // An enrollment knows only the schema's purchases.
-    let has_covariates =
-        has_covariates && context.request.attribution.purchase_types == context.schema.purchase_types();
+    let has_covariates = context.request.attribution.purchase_types == context.schema.purchase_types();
     for slot in slots.first..slots.end {
         let prefix = key::prefix(Slot(slot), RecordKind::User);
         view.scan_prefix(&prefix, &mut |key, value| {
@@ -220,8 +217,8 @@ fn read_sales_events(
     let order_types = OrderTypes::Experiment(&request.attribution);
     let early_refunds = shard.early_refunds(user);
     let mut events = EventsByTrust::default();
-    view.scan_prefix(&shard.key(RecordKind::Event, user_id), &mut |_, value| {
-        decode::<EventRecord<'_>>("event", value)?.for_each_event(|record| {
+    shard.events(user_id).for_each(view, |stored| {
+        stored.for_each_event(|record| {
             events.read_count += 1;
             // In a sample, an import without dates would look like the traffic of a single day.
             if hasher.is_none() && record.trusted_time_ms().is_none() {
@@ -239,8 +236,7 @@ fn read_sales_events(
             let group = if is_trusted { &mut events.trusted } else { &mut events.untrusted };
             group.push(SalesEvent { timestamp_ms: record.timestamp_ms, product, list, order_event });
             Ok(())
-        })?;
-        Ok(ControlFlow::Continue(()))
+        })
     })?;
     Ok(events)
 }

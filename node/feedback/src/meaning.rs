@@ -3,10 +3,9 @@
 use crate::popularity_counts::StoreHash;
 use docent_placement::hash::fingerprint;
 use docent_placement::list_nonce;
-use docent_shard::layout::record::EventRecord;
-use docent_shard::users::order_lines::find_entry;
+use docent_types::event_record::EventRecord;
 use docent_types::experiment::{AttributionRules, DEFAULT_REFUND_TYPES};
-use docent_types::order_line::{CANCELLATION_TYPE, RETURN_TYPE, STORE_KEY, UNKNOWN_PRODUCT_ID};
+use docent_types::order_line::{CANCELLATION_TYPE, RETURN_TYPE, UNKNOWN_PRODUCT_ID};
 use docent_types::schema::{EventType, FeedbackKind, Schema, defaults};
 use docent_types::store_row::STORE_CODE;
 
@@ -134,8 +133,7 @@ impl<'a> ClassifiedEvent<'a> {
 
     /// Returns the store in which a backend says that the event happened. A page could invent any number of stores.
     pub(crate) fn store(&self) -> Option<StoreHash> {
-        let context = &self.record.context;
-        let code = find_entry(context, STORE_CODE).or_else(|| find_entry(context, STORE_KEY))?;
+        let code = self.record.context_value(STORE_CODE).or_else(|| self.record.order()?.store)?;
         (!self.record.is_from_browser()).then(|| StoreHash::new(code))
     }
 

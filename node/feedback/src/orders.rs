@@ -7,14 +7,10 @@ mod copies;
 
 use crate::meaning::{ClassifiedEvent, OrderRole};
 use docent_placement::hash::fingerprint;
-use docent_shard::layout::record::EventRecord;
 use docent_shard::users::early_refunds::EarlyRefunds;
-use docent_shard::users::order_lines::{find_entry, find_time};
-use docent_types::context::UNDATED_KEY;
+use docent_types::event_record::EventRecord;
 use docent_types::experiment::{ORDER_ID_KEY, SESSION_IS_ORDER};
-use docent_types::order_line::{
-    MAX_RETURN_FEE_SHARE, NO_PRODUCT_ID_KEY, ORDER_SESSION_KEY, ORDERED_MS_KEY, OrderSource, REVISION_KEY, STORE_KEY,
-};
+use docent_types::order_line::{MAX_RETURN_FEE_SHARE, OrderSource};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A refund that leaves less than this part of a price is a full one. Values are stored as `f32`, so they are rounded.
@@ -39,14 +35,14 @@ pub(crate) struct OrderReference {
 
 impl OrderReference {
     fn from_event(event: &EventRecord<'_>) -> OrderReference {
-        let order_id = event.context.iter().find(|(key, _)| *key == ORDER_ID_KEY).map(|(_, id)| fingerprint(id));
+        let order_id = event.context_value(ORDER_ID_KEY).map(fingerprint);
         let is_explicit = order_id.is_some() || event.context.contains(&SESSION_IS_ORDER);
-        let ordered_ms = find_time(&event.context, ORDERED_MS_KEY);
+        let ordered_ms = event.ordered_ms();
         OrderReference {
             order_id,
             session_id: event.session_id.map(fingerprint),
-            order_session: find_entry(&event.context, ORDER_SESSION_KEY).map(fingerprint),
-            store: find_entry(&event.context, STORE_KEY).map(fingerprint),
+            order_session: event.order().and_then(|line| line.order_session).map(fingerprint),
+            store: event.order().and_then(|line| line.store).map(fingerprint),
             is_explicit,
             ordered_ms,
         }
@@ -108,7 +104,7 @@ impl OrderEvent {
     pub(crate) fn new(event: &ClassifiedEvent<'_>, early_refunds: &EarlyRefunds) -> Option<OrderEvent> {
         let role = event.order_role?;
         let record = event.record;
-        let order_session = find_entry(&record.context, ORDER_SESSION_KEY);
+        let order_session = record.order().and_then(|line| line.order_session);
         Some(OrderEvent {
             role,
             timestamp_ms: record.timestamp_ms,
@@ -116,11 +112,11 @@ impl OrderEvent {
             // Shops set the total of a cancelled line to 0, which must not mean that nothing is cancelled.
             value: record.value.filter(|value| role != OrderRole::Cancellation || *value != 0.0),
             event_type: fingerprint(record.event_type),
-            source: OrderSource::of(|key| find_entry(&record.context, key), record.import.is_some()),
-            first_import: record.import.or_else(|| find_entry(&record.context, REVISION_KEY).map(|_| 0)),
-            is_undated: find_entry(&record.context, UNDATED_KEY).is_some(),
+            source: record.order_source(),
+            first_import: record.import.or_else(|| record.order()?.revision.map(|_| 0)),
+            is_undated: record.origin.is_undated,
             names_list: record.recommendation_id.is_some(),
-            lacks_product_id: find_entry(&record.context, NO_PRODUCT_ID_KEY).is_some(),
+            lacks_product_id: record.order().is_some_and(|line| line.lacks_product_id),
             order: OrderReference::from_event(record),
             is_refunded_early: record.session_id.into_iter().chain(order_session).any(|id| early_refunds.contains(id)),
         })

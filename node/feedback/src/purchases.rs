@@ -162,7 +162,7 @@ mod tests {
     use docent_placement::SlotHasher;
     use docent_placement::hash::fingerprint;
     use docent_shard::UserShard;
-    use docent_shard::layout::record::{EventRecord, EventSequence};
+    use docent_types::event_record::{EventRecord, EventSequence};
     use docent_types::schema::Schema;
 
     const DAY_MS: i64 = 86_400_000;
@@ -184,7 +184,7 @@ mod tests {
                 recommendation_id: None,
                 position: None,
                 context: Vec::new(),
-                import: None,
+                ..EventRecord::default()
             };
             activity.push(
                 &shard,

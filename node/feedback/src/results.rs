@@ -18,12 +18,14 @@ use crate::meaning::OrderTypes;
 use crate::orders::OrderEvent;
 use crate::sales::{SalesEvent, UserSales};
 use docent_placement::hash::fingerprint;
+use docent_shard::events::{Scanned, scan_with_events};
 use docent_shard::layout::key::{self, RecordKind};
-use docent_shard::layout::record::{EventRecord, EventSequence, check_stored_id, decode, decode_event_id};
+use docent_shard::layout::record::check_stored_id;
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::command::{EventSelector, UserCommand};
 use docent_types::currency::CurrencyCode;
+use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::packed_impressions::packed_record_id;
 use docent_types::results::{OriginId, REVENUE_SCALE, ResultCounts, ResultKey, UserContribution, day_of};
 use docent_types::schema::Schema;
@@ -126,13 +128,13 @@ impl ResultCounter<'_> {
         for slot in slots.first..slots.end {
             let prefix = key::prefix(Slot(slot), RecordKind::Event);
             let mut user = DependentEvents::default();
-            view.scan_prefix(&prefix, &mut |event_key, value| {
-                let (user_id, _) = key::split_id(&event_key[prefix.len()..])?;
-                if user_id != user.user_id {
+            scan_with_events(view, &prefix, key::successor(&prefix).as_deref(), &mut |scanned| {
+                let Scanned::Events(run) = scanned else { return Ok(ControlFlow::Continue(())) };
+                if run.is_first {
                     user.count_selected(&mut table);
-                    user = DependentEvents::new(&user_id);
+                    user = DependentEvents::new(run.user_id()?.as_str());
                 }
-                self.read_event(view, &decode("event", value)?, true, &mut user, &mut table)?;
+                run.records.iter().try_for_each(|record| self.read_event(view, record, true, &mut user, &mut table))?;
                 Ok(ControlFlow::Continue(()))
             })?;
             user.count_selected(&mut table);
@@ -155,7 +157,8 @@ impl ResultCounter<'_> {
         let is_added = |event: &ActivityEvent| sequences.contains(&event.sequence.log_index);
         let added = activity.events().iter().filter(|event| is_added(event));
         let has_dependent_event = added.clone().any(|event| event.result.is_dependent());
-        let reported_lists = BTreeSet::from_iter(added.filter(|event| event.is_impression).map(|event| event.recommendation));
+        let reported_lists =
+            BTreeSet::from_iter(added.filter(|event| event.is_impression).map(|event| event.recommendation));
         let affects_added = |event: &ActivityEvent| match event.result {
             ResultRole::Impression(_) => reported_lists.contains(&event.recommendation),
             _ => has_dependent_event,
@@ -247,13 +250,9 @@ impl ResultCounter<'_> {
         select: &mut dyn FnMut(&str, &EventRecord<'_>) -> bool,
         table: &mut ResultTable,
     ) -> Result<()> {
-        let prefix = self.shard.key(RecordKind::Event, user_id);
         let mut user = DependentEvents::new(user_id.as_str());
-        view.scan_prefix(&prefix, &mut |event_key, value| {
-            let event: EventRecord<'_> = decode("event", value)?;
-            let is_selected = select(decode_event_id(&event_key[prefix.len()..])?, &event);
-            self.read_event(view, &event, is_selected, &mut user, table)?;
-            Ok(ControlFlow::Continue(()))
+        self.shard.events(user_id).for_each(view, |record| {
+            self.read_event(view, record, select(record.event_id, record), &mut user, table)
         })?;
         user.count_selected(table);
         Ok(())
@@ -282,7 +281,12 @@ impl ResultCounter<'_> {
                 ResultRole::new(self.shard, self.schema, event, user.early_refunds.as_ref().unwrap_or(&no_refunds));
             let EventRecord { sequence, timestamp_ms, item_id, .. } = *event;
             let list = event.recommendation_id.map_or(0, fingerprint);
-            self.count_event(ResultEvent { sequence, timestamp_ms, item_id, list, role: &role }, is_selected, user, table)
+            self.count_event(
+                ResultEvent { sequence, timestamp_ms, item_id, list, role: &role },
+                is_selected,
+                user,
+                table,
+            )
         })
     }
 

@@ -81,9 +81,8 @@ mod tests {
     use super::*;
     use crate::meaning::{ClassifiedEvent, OrderTypes};
     use docent_placement::hash::fingerprint;
-    use docent_shard::layout::record::{EventRecord, EventSequence};
+    use docent_types::event_record::{EventRecord, EventSequence};
     use docent_types::experiment::{ORDER_ID_KEY, SESSION_IS_ORDER};
-    use docent_types::order_line::ORDERED_MS_KEY;
     use docent_types::schema::Schema;
 
     /// An event as its time, type, item, list and value. A variant's id is that of its product, a slash and its size.
@@ -101,7 +100,7 @@ mod tests {
             session_id: None,
             position: None,
             context: Vec::new(),
-            import: None,
+            ..EventRecord::default()
         }
     }
 
@@ -176,7 +175,7 @@ mod tests {
         assert_eq!(revenue_after(event(3, "refund", "a visit", false, None)), 1.0);
 
         let mut cancelled_line = event(3, "refund", "second", false, None);
-        cancelled_line.context.push((ORDERED_MS_KEY, "2"));
+        cancelled_line.kind.change_order(|line| line.ordered_ms = Some(2));
         assert_eq!(revenue_after(cancelled_line), 3.0, "a cancelled line should refund no other line");
     }
 

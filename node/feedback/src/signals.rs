@@ -5,7 +5,7 @@ use docent_types::burst::{HistoryDepth, HistoryExtent};
 /// The fields of an event by which the depth of its user's history is judged.
 pub(crate) struct DepthEvidence {
     pub(crate) item: u32,
-    /// See [`docent_shard::layout::record::EventRecord::trusted_time_ms`].
+    /// See [`docent_types::event_record::EventRecord::trusted_time_ms`].
     pub(crate) trusted_time_ms: Option<i64>,
     /// True for a like or a dislike.
     pub(crate) is_feedback: bool,

@@ -15,13 +15,15 @@ use crate::meaning::{ClassifiedEvent, OrderTypes};
 use crate::signals::{DepthEvidence, aggregate_likes, history_depth};
 use crate::user_events::{UserEvent, UserEvents};
 use docent_placement::hash::fingerprint;
+use docent_shard::events::{Scanned, scan_with_events};
 use docent_shard::layout::key::{self, RecordKind};
-use docent_shard::layout::record::{EventRecord, UserRecord, check_stored_id, decode};
+use docent_shard::layout::record::{UserRecord, check_stored_id, decode};
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::burst::HistoryDepth;
 use docent_types::context::{BadRating, ContextFeature, EventDetails, RepeatedEvent, UserSideFeatures};
 use docent_types::error::Result;
+use docent_types::event_record::EventRecord;
 use docent_types::schema::Schema;
 use docent_types::{Keyspace, Slot, SlotRange, UserId};
 use event_details::EventDetailsEncoder;
@@ -91,13 +93,13 @@ pub fn scan_training_users(
     let mut profiles_slot = Slot(slots.first);
     let mut is_stopped = false;
     let (from, to) = key::slot_bounds(Keyspace::Users, slots);
-    view.scan(&from, Some(&to), &mut |key, value| {
-        let Some(parsed) = key::parse(key) else {
-            return Ok(ControlFlow::Continue(()));
-        };
-        match parsed.kind {
+    scan_with_events(view, &from, Some(&to), &mut |scanned| {
+        match scanned {
             // Within a slot, all user records sort before the first event.
-            RecordKind::User => {
+            Scanned::Record { key, value } => {
+                let Some(parsed) = key::parse(key).filter(|parsed| parsed.kind == RecordKind::User) else {
+                    return Ok(ControlFlow::Continue(()));
+                };
                 if profiles_slot != parsed.slot {
                     profiles.clear();
                     profiles_slot = parsed.slot;
@@ -107,18 +109,17 @@ pub fn scan_training_users(
                     profiles.insert(parsed.suffix.to_vec(), profile);
                 }
             }
-            RecordKind::Event => {
-                if !builder.is_same_user(&parsed) {
+            Scanned::Events(run) => {
+                if run.is_first {
                     if let Some(user) = builder.finish(&mut naming)? {
                         is_stopped = visit(user)?.is_break();
                     }
-                    builder.start_user(&parsed, &mut profiles)?;
+                    builder.start_user(&run.user_key()?, &mut profiles);
                 }
                 if !builder.has_opted_out {
-                    builder.add_record(value, schema)?;
+                    run.records.iter().try_for_each(|record| builder.add_record(record, schema))?;
                 }
             }
-            _ => {}
         }
         Ok(if is_stopped { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
@@ -143,10 +144,7 @@ pub fn training_user(
     let event_prefix = shard.key(RecordKind::Event, user_id);
     let slot_prefix = key::prefix(builder.slot, RecordKind::Event);
     builder.user_key.extend_from_slice(&event_prefix[slot_prefix.len()..]);
-    view.scan_prefix(&event_prefix, &mut |_, value| {
-        builder.add_record(value, schema)?;
-        Ok(ControlFlow::Continue(()))
-    })?;
+    shard.events(user_id).for_each(view, |record| builder.add_record(record, schema))?;
     builder.finish(&mut naming)
 }
 
@@ -214,17 +212,10 @@ impl TrainingUserBuilder {
         }
     }
 
-    fn is_same_user(&self, parsed: &key::ParsedKey<'_>) -> bool {
-        !self.user_key.is_empty() && self.slot == parsed.slot && parsed.suffix.starts_with(&self.user_key)
-    }
-
-    fn start_user(&mut self, parsed: &key::ParsedKey<'_>, profiles: &mut SlotProfiles) -> Result<()> {
-        let (_, event_id) = key::split_id(parsed.suffix)?;
-        self.slot = parsed.slot;
-        self.user_key.clear();
-        self.user_key.extend_from_slice(&parsed.suffix[..parsed.suffix.len() - event_id.len()]);
+    fn start_user(&mut self, user_key: &key::ParsedKey<'_>, profiles: &mut SlotProfiles) {
+        self.slot = user_key.slot;
+        user_key.suffix.clone_into(&mut self.user_key);
         self.reset(profiles.remove(&self.user_key).unwrap_or_default());
-        Ok(())
     }
 
     fn reset(&mut self, profile: TrainingProfile) {
@@ -234,8 +225,8 @@ impl TrainingUserBuilder {
         self.bad_ratings.clear();
     }
 
-    fn add_record(&mut self, value: &[u8], schema: &Schema) -> Result<()> {
-        decode::<EventRecord<'_>>("event", value)?.for_each_event(|event| {
+    fn add_record(&mut self, record: &EventRecord<'_>, schema: &Schema) -> Result<()> {
+        record.for_each_event(|event| {
             if event.timestamp_ms <= self.latest_event_ms {
                 self.add(event, schema);
             }

@@ -3,8 +3,6 @@
 use crate::activity::{ActivityEvent, UserActivity};
 use crate::meaning::{ClassifiedEvent, OrderTypes};
 use crate::orders::{OrderEvent, UserOrders};
-use docent_shard::layout::key::RecordKind;
-use docent_shard::layout::record::{EventRecord, decode};
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::schema::Schema;
@@ -52,8 +50,8 @@ pub(crate) fn scan_user_events(
     mut visit: impl FnMut(&ClassifiedEvent<'_>),
 ) -> Result<bool> {
     let mut event_count = 0;
-    view.scan_prefix(&shard.key(RecordKind::Event, user_id), &mut |_, value| {
-        decode::<EventRecord<'_>>("event", value)?.for_each_event(|record| {
+    shard.events(user_id).scan(view, |stored| {
+        stored.for_each_event(|record| {
             event_count += 1;
             visit(&ClassifiedEvent::new(record, schema, OrderTypes::Preference));
             Ok(())

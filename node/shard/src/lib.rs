@@ -8,14 +8,16 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`layout`] | the layouts of keys, records and encoded events |
+//! | [`layout`] | the layouts of keys and records |
 //! | [`state`] | the interface between the state machines and the store |
 //! | [`writes`] | the checks and the bookkeeping around each write |
+//! | [`events`] | the one interface to a user's events, which are single records or in blocks |
 //! | [`lifecycle`] | digests, backups, restores and splits of a whole shard |
 //! | [`items`] | the state machine of an item shard |
 //! | [`users`] | the state machine of a user shard |
 //! | [`reads`] | reads of records as they are stored, which `apply` does not need |
 
+pub mod events;
 pub mod items;
 pub mod layout;
 pub mod lifecycle;
@@ -50,10 +52,10 @@ pub struct ApplyEffects {
     pub users_with_evictions: Vec<UserId>,
     /// Users whose events from browsers have come closer to their quota, so that the leader should trim them.
     pub users_near_quota: Vec<UserId>,
-    /// The encoded [records](layout::record::EventRecord) that an append has added, sorted by user. Users who were
-    /// unknown in the committed state are left out, and so are corrections of stored events. A packed record has only
-    /// its new items here.
-    pub added_events: Vec<(UserId, Vec<Bytes>)>,
+    /// A [block](docent_types::event_block) of the events that an append has added for each user, sorted by user. Users
+    /// who were unknown in the committed state are left out, and so are corrections of stored events. A list has only
+    /// its new impressions here.
+    pub added_events: Vec<(UserId, Bytes)>,
     /// Users for whom a recommendation may have been stored or expired, in any order. That invalidates no cache.
     pub users_with_changed_lists: Vec<UserId>,
     /// The number of events that were deleted to keep users within their [quota](users::browser_quota).

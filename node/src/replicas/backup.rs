@@ -109,7 +109,7 @@ fn next_page(
     match cursor {
         BackupCursor::After(after, mut digest_builder) => {
             let page = restore::read_backup_page(view, after.as_deref(), PAGE_BYTES, &mut |key, value| {
-                digest_builder.add(key, value)
+                digest_builder.add_content(key, value)
             })?;
             let next = match page.last_key {
                 Some(last_key) => BackupCursor::After(Some(last_key), digest_builder),

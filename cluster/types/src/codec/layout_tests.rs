@@ -5,6 +5,7 @@ use crate::command::ItemCommand;
 use crate::metadata::ClusterMetadata;
 use proptest::prelude::*;
 use prost::Message;
+use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -7,8 +7,8 @@ use crate::popularity_counts::StoreHash;
 use crate::results::ResultRole;
 use docent_placement::hash::fingerprint;
 use docent_shard::UserShard;
-use docent_shard::layout::record::EventSequence;
 use docent_shard::users::early_refunds::EarlyRefunds;
+use docent_types::event_record::EventSequence;
 use docent_types::schema::Schema;
 use std::ops::Range;
 

@@ -1,6 +1,7 @@
 //! Reads the activities of all users of a shard in one pass.
 
 use super::UserActivity;
+use docent_shard::events::{Scanned, scan_with_events};
 use docent_shard::layout::key::{self, RecordKind};
 use docent_shard::layout::record::check_stored_id;
 use docent_shard::{StateView, UserShard};
@@ -23,7 +24,19 @@ pub fn scan_activities(
     let mut user = ScannedUserBuffer::default();
     let mut early_refunds_by_user = BTreeMap::new();
     let (from, to) = key::slot_bounds(Keyspace::Users, slots);
-    view.scan(&from, Some(&to), &mut |key, value| {
+    scan_with_events(view, &from, Some(&to), &mut |scanned| {
+        let (key, value) = match scanned {
+            Scanned::Record { key, value } => (key, value),
+            Scanned::Events(run) => {
+                if run.is_first {
+                    user.finish(visit)?;
+                    user.key.extend_from_slice(run.user_key()?.suffix);
+                    user.activity.early_refunds = early_refunds_by_user.remove(&user.key).unwrap_or_default();
+                }
+                run.records.iter().try_for_each(|record| user.activity.push_record(shard, schema, record, 0))?;
+                return Ok(ControlFlow::Continue(()));
+            }
+        };
         let Some(parsed) = key::parse(key) else { return Ok(ControlFlow::Continue(())) };
         match parsed.kind {
             // Within a slot, all user records sort before the first event.
@@ -33,18 +46,9 @@ pub fn scan_activities(
                     early_refunds_by_user.insert(parsed.suffix.to_vec(), early_refunds);
                 }
             }
-            RecordKind::Event => {
-                if user.key.is_empty() || !parsed.suffix.starts_with(&user.key) {
-                    user.finish(visit)?;
-                    let (_, event_id) = key::split_id(parsed.suffix)?;
-                    user.key.extend_from_slice(&parsed.suffix[..parsed.suffix.len() - event_id.len()]);
-                    user.activity.early_refunds = early_refunds_by_user.remove(&user.key).unwrap_or_default();
-                }
-                user.activity.push_record(shard, schema, value, 0)?;
-            }
             RecordKind::RecommendationWindow => {
                 let user_id = user_of_key(parsed.suffix)?;
-                if !shard.has_events(view, &user_id)? {
+                if shard.events(&user_id).is_empty(view)? {
                     visit(&user_id, &UserActivity::default())?;
                 }
             }
@@ -58,7 +62,7 @@ pub fn scan_activities(
 /// The user whom the scan is reading. The buffers are reused from user to user.
 #[derive(Default)]
 struct ScannedUserBuffer {
-    /// The id as encoded in keys. It includes the terminator, so it is not a prefix of any other user's keys.
+    /// The id as encoded in keys.
     key: Vec<u8>,
     activity: UserActivity,
 }

@@ -52,7 +52,7 @@ impl UserSignals {
             // One sale weighs as much as many views, so a page's claim counts only if the schema asks for it.
             let is_reported_sale = event.is_purchase() && !event.is_from_browser;
             let reaches_goal = if schema.goal.is_some() { type_roles.is_goal } else { is_reported_sale };
-            if reaches_goal && roles.can_count_goals {
+            if reaches_goal {
                 popularity.goal = Some(GoalSignal { time_ms: event.timestamp_ms, store: event.store });
             }
             popularity_events.push(popularity.after_refunds(index, &refunds));

@@ -4,9 +4,9 @@ use crate::meaning::{ClassifiedEvent, OrderTypes};
 use crate::orders::OrderEvent;
 use docent_placement::OriginTag;
 use docent_shard::UserShard;
-use docent_shard::layout::record::EventRecord;
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_types::currency::CurrencyCode;
+use docent_types::event_record::EventRecord;
 use docent_types::results::OriginId;
 use docent_types::schema::Schema;
 

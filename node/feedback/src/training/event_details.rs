@@ -1,8 +1,8 @@
 //! Reduces an event's type, session and context to eight bytes, so that training can keep them for every event.
 
 use crate::context_features;
-use docent_shard::layout::record::EventRecord;
 use docent_types::context::{EncodedContext, EventDetails};
+use docent_types::event_record::EventRecord;
 use docent_types::schema::Schema;
 use std::collections::BTreeMap;
 

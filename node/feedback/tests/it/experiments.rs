@@ -155,7 +155,7 @@ fn a_sample_of_traffic_counts_what_an_experiment_does_until_the_events_are_old()
     let schema = Schema::default();
     let sample_at = |counted_at_ms| {
         let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &|id| id };
-        sample_traffic(&user_shard(), &state, ALL_SLOTS, context, true).unwrap().backend.arms[0]
+        sample_traffic(&user_shard(), &state, ALL_SLOTS, context).unwrap().backend.arms[0]
     };
     let arms = count(&state);
     let mut expected = arms[NO_ROW];

@@ -10,7 +10,8 @@ use docent_types::command::UserCommand;
 use docent_types::connector_mark::ConnectorMark;
 use docent_types::event::Event;
 use docent_types::history_items::HistorySelector;
-use docent_types::order_line::{ORDERED_MS_KEY, OrderSource, STORE_KEY};
+use docent_types::legacy::reserved_keys::{ORDERED_MS_KEY, STORE_KEY};
+use docent_types::order_line::OrderSource;
 use docent_types::schema::{EventType, FeedbackKind, HidePolicy, RatingScale};
 
 /// By this day, no purchase hides its item any more.

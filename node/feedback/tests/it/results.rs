@@ -96,7 +96,7 @@ fn an_order_counts_once_for_each_row_and_once_in_total_net_of_refunds() {
 fn the_unproven_claims_of_a_page_are_reported_and_not_counted() {
     let mut events = history();
     for event in &mut events {
-        event.set_browser_mark(BrowserMark { is_dislike: false, is_listed: false, arrival_ms: 0 });
+        event.set_browser_mark(BrowserMark { is_dislike: false, is_listed: false, arrival_ms: None });
     }
     let state = state_with(events);
     assert_eq!(total(&state, OriginId::UNCOUNTED), [0, 1, 3, 0, 4, 0]);

@@ -9,7 +9,7 @@
 use docent_types::codec::NAMESPACE;
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::purge::ReceiptId;
-use docent_types::{EventId, ItemId, Keyspace, SLOTS, Slot, SlotRange, UserId};
+use docent_types::{ItemId, Keyspace, SLOTS, Slot, SlotRange, UserId};
 use std::borrow::Cow;
 
 /// The bytes that end an id in a key. They sort below any escaped or plain byte, so an id sorts before the longer ids
@@ -29,7 +29,7 @@ pub enum RecordKind {
     User = 1,
     /// A user's block list; absent if the list is empty.
     Blocks = 2,
-    /// One event. The key contains the event id, which deduplicates events.
+    /// One event, or a block of a user's events; see [`crate::events`].
     Event = 3,
     /// Shard-wide: the backup that a user shard was restored from.
     UserLineage = 7,
@@ -65,6 +65,8 @@ pub enum RecordKind {
     ItemWriteTimes = 24,
     /// An item's attributes in one store, whose code follows the item id in the key. Since format 34.
     StoreRow = 25,
+    /// Like [`RecordKind::UserImportSlots`], for an item shard.
+    ItemImportSlots = 26,
     /// One recommendation that was served to a user.
     StoredRecommendation = 32,
     /// The range of numbers that a user's stored recommendations occupy.
@@ -91,6 +93,10 @@ pub enum RecordKind {
     Receipt = 51,
     /// Shard-wide: the progress of a user shard's latest pass over its expired events.
     EventExpiry = 52,
+    /// Shard-wide: whether a user shard writes blocks of events, and the progress of folding. Since format 36.
+    Fold = 53,
+    /// Shard-wide: the slots in which one import has written. Since format 36.
+    UserImportSlots = 54,
 }
 
 impl RecordKind {
@@ -99,6 +105,7 @@ impl RecordKind {
             RecordKind::Item | RecordKind::ItemLineage | RecordKind::Deleted => Keyspace::Items,
             RecordKind::ItemWriteOutcome | RecordKind::ItemWriteExpiry | RecordKind::ImportUndo => Keyspace::Items,
             RecordKind::ItemSplit | RecordKind::ItemWriteTimes | RecordKind::StoreRow => Keyspace::Items,
+            RecordKind::ItemImportSlots => Keyspace::Items,
             _ => Keyspace::Users,
         }
     }
@@ -139,6 +146,9 @@ impl RecordKind {
             Purge,
             Receipt,
             EventExpiry,
+            ItemImportSlots,
+            Fold,
+            UserImportSlots,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
@@ -175,6 +185,20 @@ pub(crate) fn purge_record() -> Vec<u8> {
 /// Returns the key of a user shard's progress in deleting expired events.
 pub(crate) fn expiry_progress() -> Vec<u8> {
     shard_wide(RecordKind::EventExpiry)
+}
+
+/// Returns the key of a user shard's state of folding.
+pub(crate) fn fold_state() -> Vec<u8> {
+    shard_wide(RecordKind::Fold)
+}
+
+/// Returns the key of the set of slots in which an import has written.
+pub(crate) fn import_slots(keyspace: Keyspace, import: u32) -> Vec<u8> {
+    let kind = match keyspace {
+        Keyspace::Users => RecordKind::UserImportSlots,
+        Keyspace::Items => RecordKind::ItemImportSlots,
+    };
+    numbered_key(kind, import.into())
 }
 
 /// Returns the key of an erasure's receipt. It has no slot, which would tell something about the person.
@@ -303,14 +327,13 @@ pub fn item(slot: Slot, kind: RecordKind, item_id: &ItemId) -> Vec<u8> {
     append_id(prefix(slot, kind), item_id.as_str())
 }
 
-/// Returns the key of an event, given the prefix of its user's events. The event id comes last and needs no terminator.
-pub fn event(user_prefix: &[u8], event_id: &EventId) -> Vec<u8> {
-    event_from_text(user_prefix, event_id.as_str())
+/// Returns the key of a single event, given the prefix of its user's events. The id needs no terminator.
+pub(crate) fn event(user_prefix: &[u8], event_id: &str) -> Vec<u8> {
+    [user_prefix, event_id.as_bytes()].concat()
 }
 
-/// Like [`event`], for the text of a valid event id.
-pub(crate) fn event_from_text(user_prefix: &[u8], event_id: &str) -> Vec<u8> {
-    [user_prefix, event_id.as_bytes()].concat()
+pub(crate) fn malformed_key() -> Error {
+    Error::new(ErrorKind::Corrupt, "a stored key is malformed, or was written by a newer version of Docent")
 }
 
 /// Appends an escaped and terminated id. The empty id gives a key before those of all real ids.
@@ -395,7 +418,7 @@ mod tests {
     fn the_layout_never_changes() {
         let events = user(Slot(0x0abc), RecordKind::Event, &user_id("u\0x"));
         assert_eq!(events, b"\x01\x0a\xbc\x07default\x03u\x00\xffx\x00\x01");
-        assert_eq!(event(&events, &EventId::new("e1").unwrap()), [&events[..], b"e1"].concat());
+        assert_eq!(event(&events, "e1"), [&events[..], b"e1"].concat());
         let item_id = ItemId::new("i").unwrap();
         assert_eq!(item(Slot(1), RecordKind::Item, &item_id), b"\x02\x00\x01\x07default\x10i\x00\x01");
         assert_eq!(item(Slot(1), RecordKind::Deleted, &item_id), b"\x02\x00\x01\x07default\x13i\x00\x01");
@@ -411,7 +434,7 @@ mod tests {
 
     #[test]
     fn valid_keys_parse_and_malformed_keys_do_not() {
-        let event = event(&user(Slot(0x0abc), RecordKind::Event, &user_id("u")), &EventId::new("e1").unwrap());
+        let event = event(&user(Slot(0x0abc), RecordKind::Event, &user_id("u")), "e1");
         let expected = ParsedKey { slot: Slot(0x0abc), kind: RecordKind::Event, suffix: b"u\x00\x01e1" };
         assert_eq!(parse(&event), Some(expected));
         assert_eq!(parse(&lineage(Keyspace::Items)).unwrap().kind, RecordKind::ItemLineage);
@@ -449,7 +472,7 @@ mod tests {
             a in adversarial_id(), b in adversarial_id(), event_id in adversarial_id(),
         ) {
             let user_key = |id: &str| user(Slot(7), RecordKind::Event, &user_id(id));
-            let key = event(&user_key(&b), &EventId::new(&event_id).unwrap());
+            let key = event(&user_key(&b), &event_id);
             prop_assert_eq!(key.starts_with(&user_key(&a)), a == b);
         }
 

@@ -1,34 +1,17 @@
-//! The records that are a shard's values. They are encoded as [`codec`] describes, and events are always packed.
-//!
-//! Event records borrow from the stored bytes, because a scan decodes hundreds of thousands of them and retains little
-//! of each.
+//! The records that are a shard's values, apart from [events](crate::events). They are encoded as [`codec`] describes.
 
-use crate::layout::event_view::EventView;
-use bytes::Bytes;
-use docent_types::codec::{self, BASE_FORMAT, FieldSince34, FieldSince35, FieldSince36, encoded_len};
-use docent_types::context::UNDATED_KEY;
+use docent_types::UserId;
+use docent_types::codec::{self, BASE_FORMAT, FieldSince34, FieldSince35, FieldSince36};
 use docent_types::error::{Error, ErrorKind, Result};
-use docent_types::event::Event;
-use docent_types::event_source::{BROWSER_MARK_KEY, BrowserMark, LATER_IMPORTS_KEY};
 use docent_types::item::Item;
 use docent_types::merge::CopyProgress;
 use docent_types::opt_out_periods::OptOutPeriods;
 use docent_types::product::ProductName;
 use docent_types::user::Consent;
-use docent_types::{EventId, ItemId, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 pub use docent_types::codec::encode;
-
-/// An event's position in the shard's log. Later means newer, regardless of timestamps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct EventSequence {
-    /// The log index of the command.
-    pub log_index: u64,
-    /// The event's index within the command.
-    pub offset: u32,
-}
 
 /// A user's attributes and consent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -123,116 +106,6 @@ pub struct ErasedRecord {
     pub event_id_hashes: Vec<[u8; 4]>,
 }
 
-/// A stored event. Its user id and event id are in the key.
-///
-/// A record may hold several impressions, so read it through [`EventRecord::for_each_event`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct EventRecord<'a> {
-    /// The event's position in the log.
-    pub sequence: EventSequence,
-    /// The event time, in milliseconds since the Unix epoch.
-    pub timestamp_ms: i64,
-    pub item_id: &'a str,
-    pub event_type: &'a str,
-    /// A rating, a price, a duration or a similar quantity.
-    pub value: Option<f32>,
-    /// The id of the client's session.
-    #[serde(borrow)]
-    pub session_id: Option<&'a str>,
-    /// The recommendation that showed the item.
-    #[serde(borrow)]
-    pub recommendation_id: Option<&'a str>,
-    /// The item's position in that recommendation, counted from 1.
-    pub position: Option<u32>,
-    /// Free-form context, sorted by key.
-    #[serde(borrow)]
-    pub context: Vec<(&'a str, &'a str)>,
-    /// The id of the import that created the event.
-    pub import: Option<u32>,
-}
-
-impl<'a> EventRecord<'a> {
-    /// Creates the record of `event` at the given position in the log.
-    pub fn from_event(event: impl Into<EventView<'a>>, sequence: EventSequence) -> EventRecord<'a> {
-        let event = event.into();
-        EventRecord {
-            sequence,
-            timestamp_ms: event.timestamp_ms,
-            item_id: event.item_id,
-            event_type: event.event_type,
-            value: event.value,
-            session_id: event.session_id,
-            recommendation_id: event.recommendation_id,
-            position: event.position,
-            context: event.context,
-            import: event.import,
-        }
-    }
-
-    /// Returns true if the event is the claim of a browser, and not the report of a backend.
-    pub fn is_from_browser(&self) -> bool {
-        self.browser_mark().is_some()
-    }
-
-    /// Returns the entry of the context under [`LATER_IMPORTS_KEY`].
-    pub(crate) fn later_imports(&self) -> Option<&'a str> {
-        self.context.iter().find(|(key, _)| *key == LATER_IMPORTS_KEY).map(|(_, numbers)| *numbers)
-    }
-
-    /// Replaces that entry.
-    pub(crate) fn with_later_imports(mut self, numbers: Option<&'a str>) -> EventRecord<'a> {
-        self.context.retain(|(key, _)| *key != LATER_IMPORTS_KEY);
-        self.context.extend(numbers.map(|numbers| (LATER_IMPORTS_KEY, numbers)));
-        self.context.sort_unstable();
-        self
-    }
-
-    /// Returns `None` for the report of a backend.
-    pub(crate) fn browser_mark(&self) -> Option<BrowserMark> {
-        let (_, value) = self.context.first().filter(|(key, _)| *key == BROWSER_MARK_KEY)?;
-        Some(BrowserMark::decode(value, self.timestamp_ms))
-    }
-
-    /// Returns false for a browser's event without the signed id of a list that showed its item to its user.
-    pub fn counts_for_rates(&self) -> bool {
-        self.browser_mark().is_none_or(|mark| mark.is_listed)
-    }
-
-    /// Returns the time by which the user's age is judged: a backend's timestamp, or the arrival of a browser's event.
-    /// It is `None` for an event that was imported without a time.
-    pub fn trusted_time_ms(&self) -> Option<i64> {
-        match self.browser_mark() {
-            Some(mark) => Some(mark.arrival_ms),
-            None => self.context.iter().all(|(key, _)| *key != UNDATED_KEY).then_some(self.timestamp_ms),
-        }
-    }
-
-    /// Returns the same bytes as [`encode`], with a single allocation.
-    pub(crate) fn encode(&self) -> Bytes {
-        // A vector without spare capacity becomes `Bytes` without a second allocation.
-        let mut bytes = vec![BASE_FORMAT; encoded_len(self)];
-        postcard::to_slice(self, &mut bytes[1..]).expect("the buffer has the record's encoded length");
-        Bytes::from(bytes)
-    }
-
-    /// Rebuilds the event, given the ids from its key.
-    pub fn into_event(self, user_id: UserId, event_id: EventId) -> Result<Event> {
-        Ok(Event {
-            event_id,
-            user_id,
-            item_id: check_stored_id(ItemId::new(self.item_id))?,
-            event_type: self.event_type.into(),
-            value: self.value,
-            timestamp_ms: self.timestamp_ms,
-            session_id: self.session_id.map(Into::into),
-            recommendation_id: self.recommendation_id.map(Into::into),
-            position: self.position,
-            context: self.context.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
-            import: self.import,
-        })
-    }
-}
-
 /// An item's metadata and take-down flag.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ItemRecord {
@@ -292,16 +165,6 @@ pub fn decode<'a, T: Deserialize<'a>>(description: &str, bytes: &'a [u8]) -> Res
     }
 }
 
-/// Skips a record's first field, of type `T`, and returns the remaining bytes.
-pub(crate) fn skip_first_field<'a, T: Deserialize<'a>>(description: &str, bytes: &'a [u8]) -> Result<&'a [u8]> {
-    let split = bytes.split_first().filter(|(version, _)| **version == BASE_FORMAT);
-    let (_, body) = split.ok_or_else(|| corruption_error(format!("a stored {description} has an unknown format")))?;
-    match postcard::take_from_bytes::<T>(body) {
-        Ok((_, rest)) => Ok(rest),
-        Err(error) => Err(corruption_error(format!("a stored {description} cannot be decoded: {error}"))),
-    }
-}
-
 /// Decodes the event id at the end of a key.
 pub fn decode_event_id(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes).map_err(|_| corruption_error("a stored event id is not UTF-8"))
@@ -338,37 +201,10 @@ mod tests {
             let versioned = [&[BASE_FORMAT][..], &bytes].concat();
             for bytes in [&bytes, &versioned] {
                 let _ = decode::<UserRecord>("user", bytes);
-                let _ = decode::<EventRecord<'_>>("event", bytes);
+                let _ = docent_types::legacy::decode_record("e", bytes);
                 let _ = decode::<ItemRecord>("item", bytes);
                 let _ = decode::<ErasedRecord>("mark of an erased user", bytes);
             }
-        }
-
-        #[test]
-        fn an_event_is_read_back(
-            item in ".{1,20}", kind in ".{1,9}", value in any::<Option<i16>>(), timestamp_ms in any::<i64>(),
-            session in proptest::option::of(".{1,9}"),
-            context in proptest::collection::btree_map(".{1,5}", ".{0,5}", 0..4),
-        ) {
-            let event = Event {
-                event_id: EventId::new("e").unwrap(),
-                user_id: UserId::new("u").unwrap(),
-                item_id: ItemId::new(item).unwrap(),
-                event_type: kind.as_str().into(),
-                value: value.map(f32::from),
-                timestamp_ms,
-                session_id: session.as_deref().map(Into::into),
-                recommendation_id: None,
-                position: None,
-                context,
-                import: value.map(|value| value.unsigned_abs().into()),
-            };
-            let sequence = EventSequence { log_index: u64::MAX, offset: u32::MAX };
-            let bytes = encode(&EventRecord::from_event(&event, sequence));
-            let record: EventRecord<'_> = decode("event", &bytes).unwrap();
-            prop_assert_eq!(&record.encode(), &bytes);
-            prop_assert_eq!(record.sequence, sequence);
-            prop_assert_eq!(record.into_event(event.user_id.clone(), event.event_id.clone()).unwrap(), event);
         }
     }
 }

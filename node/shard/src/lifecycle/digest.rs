@@ -7,13 +7,15 @@
 //! - The **content** digest covers only the data that clients wrote: users, block lists, events, enrollments, items,
 //!   undo logs and tombstones. It omits whatever depends on the log that carried the data, such as the sequence numbers
 //!   of events and the restore lineage. It is a hash chain in key order,
-//!   `next = blake3(previous, key length, key, value)`, so that a restore can compute it one chunk at a time.
+//!   `next = blake3(previous, key length, key, value)`, so that a restore can compute it one chunk at a time. Each event
+//!   counts as a single record, so folding does not change the digest.
 
+use crate::events::{EventMerger, Scanned, for_each_stored_record, split_event_key};
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{EventRecord, EventSequence, corruption_error, skip_first_field, try_decode};
 use crate::state::view::StateView;
-use docent_types::codec::BASE_FORMAT;
 use docent_types::error::Result;
+use docent_types::event_record::EventRecord;
+use docent_types::legacy::write_digest_content;
 use std::ops::ControlFlow;
 
 /// A digest of a shard's state.
@@ -37,9 +39,7 @@ pub(crate) struct ContentHashChain {
 impl ContentHashChain {
     /// Adds the next record. Keys must be added in ascending order.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        let parsed_key = key::parse(key).ok_or_else(|| {
-            corruption_error("a stored key is malformed, or was written by a newer version of Docent")
-        })?;
+        let parsed_key = key::parse(key).ok_or_else(key::malformed_key)?;
         match parsed_key.kind {
             RecordKind::User
             | RecordKind::Blocks
@@ -51,15 +51,11 @@ impl ContentHashChain {
             | RecordKind::ImportedErasure
             | RecordKind::ImportedErasureKeys
             | RecordKind::StoreRow
-            | RecordKind::ImportUndo => self.extend_chain(key, &[value]),
+            | RecordKind::ImportUndo => self.extend_chain(key, value),
             RecordKind::Event => {
-                let packed = try_decode::<EventRecord<'_>>(value).filter(EventRecord::is_packed);
-                if let Some(record) = packed {
-                    self.extend_chain(key, &[packed_content(&record)?.as_slice()]);
-                } else {
-                    let without_sequence = skip_first_field::<EventSequence>("event", value)?;
-                    self.extend_chain(key, &[&[BASE_FORMAT], without_sequence]);
-                }
+                let (user_prefix, suffix) = split_event_key(key).ok_or_else(key::malformed_key)?;
+                let mut buffer = Vec::new();
+                for_each_stored_record(suffix, value, |record| self.add_event(user_prefix, record, &mut buffer))?;
             }
             // Backups contain these totals, but queries change them although no client has written anything.
             RecordKind::Results => {}
@@ -76,6 +72,9 @@ impl ContentHashChain {
             | RecordKind::Purge
             | RecordKind::Receipt
             | RecordKind::EventExpiry
+            | RecordKind::Fold
+            | RecordKind::UserImportSlots
+            | RecordKind::ItemImportSlots
             | RecordKind::MergeActivity
             | RecordKind::PendingErasures
             | RecordKind::UserWriteTimes
@@ -88,28 +87,39 @@ impl ContentHashChain {
         Ok(())
     }
 
-    fn extend_chain(&mut self, key: &[u8], value_pieces: &[&[u8]]) {
+    fn extend_chain(&mut self, key: &[u8], value: &[u8]) {
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&self.digest).update(&(key.len() as u32).to_le_bytes()).update(key);
-        for piece in value_pieces {
-            hasher.update(piece);
-        }
+        hasher.update(&self.digest).update(&(key.len() as u32).to_le_bytes()).update(key).update(value);
         self.digest = *hasher.finalize().as_bytes();
         self.record_count += 1;
     }
-}
 
-/// Returns the impressions of a packed record without their sequence numbers, and regardless of their order of arrival.
-fn packed_content(record: &EventRecord<'_>) -> Result<Vec<u8>> {
-    let mut content = Vec::new();
-    record.for_each_event_by_id("", |_, event| {
-        content.extend_from_slice(skip_first_field::<EventSequence>("event", &event.encode())?);
+    /// Like [`Self::extend_chain`], with one call of the hash function, which is faster for so few bytes.
+    fn add_event(&mut self, user_prefix: &[u8], record: &EventRecord<'_>, buffer: &mut Vec<u8>) -> Result<()> {
+        buffer.clear();
+        buffer.extend_from_slice(&self.digest);
+        buffer.extend_from_slice(&((user_prefix.len() + record.event_id.len()) as u32).to_le_bytes());
+        buffer.extend_from_slice(user_prefix);
+        buffer.extend_from_slice(record.event_id.as_bytes());
+        write_digest_content(record, buffer)?;
+        self.digest = *blake3::hash(buffer).as_bytes();
+        self.record_count += 1;
         Ok(())
-    })?;
-    Ok(content)
+    }
+
+    fn add_scanned(&mut self, scanned: Scanned<'_>) -> Result<ControlFlow<()>> {
+        match scanned {
+            Scanned::Record { key, value } => self.add(key, value)?,
+            Scanned::Events(run) => {
+                let mut buffer = Vec::new();
+                run.records.iter().try_for_each(|record| self.add_event(run.user_prefix, record, &mut buffer))?;
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
 }
 
-/// Computes a [`ShardDigest`] one record at a time.
+/// Computes a [`ShardDigest`] from the records of a backup, which has each user's events in the order of their ids.
 #[derive(Clone, Debug, Default)]
 pub struct DigestBuilder {
     content: ContentHashChain,
@@ -122,8 +132,17 @@ impl DigestBuilder {
     /// # Errors
     /// Returns `Corrupt` if the record is malformed.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        self.add_state(key, value);
+        self.content.add(key, value)
+    }
+
+    fn add_state(&mut self, key: &[u8], value: &[u8]) {
         self.state.update(&(key.len() as u32).to_le_bytes()).update(key);
         self.state.update(&(value.len() as u32).to_le_bytes()).update(value);
+    }
+
+    /// Like [`Self::add`], but leaves the record out of the state digest, which a backup does not store.
+    pub fn add_content(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.content.add(key, value)
     }
 
@@ -141,14 +160,16 @@ impl DigestBuilder {
 /// Fails if the store cannot be read, or with `Corrupt` if a record is malformed.
 pub fn compute_digest(view: &dyn StateView, is_cancelled: &dyn Fn() -> bool) -> Result<Option<ShardDigest>> {
     let mut builder = DigestBuilder::default();
+    let mut merger = EventMerger::new(view, b"");
     let mut was_cancelled = false;
     view.scan(b"", None, &mut |key, value| {
         was_cancelled = is_cancelled();
         if was_cancelled {
             return Ok(ControlFlow::Break(()));
         }
-        builder.add(key, value)?;
-        Ok(ControlFlow::Continue(()))
+        builder.add_state(key, value);
+        merger.accept(key, value, &mut |scanned| builder.content.add_scanned(scanned))
     })?;
+    let _ = merger.finish(&mut |scanned| builder.content.add_scanned(scanned))?;
     Ok(if was_cancelled { None } else { Some(builder.finish()) })
 }

@@ -4,6 +4,8 @@
 //! Later writes are therefore sequenced at `sequence_base + log index`, where `sequence_base` is the highest sequence
 //! number that the backup can contain. This keeps new events ordered after restored ones.
 
+use crate::events::fold_state::read_fold_state;
+use crate::events::{Scanned, StoredAs, block_key, parse_suffix, scan_with_events, split_event_key};
 use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{decode, encode};
 use crate::lifecycle::digest::ContentHashChain;
@@ -13,7 +15,7 @@ use docent_types::backup::{RestoreId, restored_backup_id};
 use docent_types::command::{RestoreChunk, RestoreEnd, RestoreOutcome};
 use docent_types::error::Result;
 use docent_types::event::validate_name;
-use docent_types::{EventId, ItemId, Keyspace, UserId};
+use docent_types::{ItemId, Keyspace, UserId};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
 
@@ -81,6 +83,7 @@ fn is_empty(view: &dyn StateView) -> Result<bool> {
                     | RecordKind::ItemSplit
                     | RecordKind::Purge
                     | RecordKind::EventExpiry
+                    | RecordKind::Fold
                     | RecordKind::Results
             )
         ) {
@@ -106,16 +109,17 @@ pub struct BackupPage {
 
 /// Reads the page of records that follows the key `after`, and calls `visit` for each. A page has at most `max_bytes`
 /// bytes, but always at least one record if any remain. Records that only have meaning in this cluster are skipped.
+///
+/// A shard that writes blocks gives all its events as blocks under their last ids, single ones included.
 pub fn read_backup_page(
     view: &dyn StateView,
     after: Option<&[u8]>,
     max_bytes: usize,
     visit: BackupRecordVisitor<'_>,
 ) -> Result<BackupPage> {
-    let from = after.map_or_else(Vec::new, key::next_key);
     let mut page = BackupPage::default();
     let mut last_key = Vec::new();
-    view.scan(&from, None, &mut |key, value| {
+    let mut add_record = |key: &[u8], value: &[u8]| {
         if key::parse(key).is_some_and(|parsed| is_excluded_from_backup(parsed.kind)) {
             return Ok(ControlFlow::Continue(()));
         }
@@ -127,8 +131,31 @@ pub fn read_backup_page(
         write_frame(&mut page.records, key, value);
         key.clone_into(&mut last_key);
         Ok(ControlFlow::Continue(()))
-    })?;
+    };
+    if read_fold_state(view)?.is_none() {
+        view.scan(&after.map_or_else(Vec::new, key::next_key), None, &mut add_record)?;
+    } else {
+        scan_with_events(view, &after.map_or_else(Vec::new, place_after), None, &mut |scanned| match scanned {
+            Scanned::Record { key, value } => add_record(key, value),
+            Scanned::Events(run) => {
+                for (last_id, block) in run.blocks() {
+                    if add_record(&block_key(run.user_prefix, last_id.as_bytes()), &block)?.is_break() {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                }
+                Ok(ControlFlow::Continue(()))
+            }
+        })?;
+    }
     Ok(page)
+}
+
+/// Returns where a scan with events continues after a record of a backup.
+fn place_after(record_key: &[u8]) -> Vec<u8> {
+    match split_event_key(record_key).map(|(prefix, suffix)| (prefix, parse_suffix(suffix))) {
+        Some((prefix, StoredAs::Block { last_id })) => key::next_key(&[prefix, last_id].concat()),
+        _ => key::next_key(record_key),
+    }
 }
 
 /// A kind that is not excluded must be known to its shard's [`RestoreTarget::is_valid_value`].
@@ -150,6 +177,8 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
         Purge | Receipt => true,
         // A restored shard is scanned for expired events from the start.
         EventExpiry => true,
+        // A restore derives these from the events and the items.
+        Fold | UserImportSlots | ItemImportSlots => true,
         // These records describe this cluster's log, and mean nothing in another cluster.
         IngestCount | UserLineage | ItemLineage | WriteOutcome | WriteExpiry | ItemWriteOutcome | ItemWriteExpiry => {
             true
@@ -350,7 +379,8 @@ fn has_valid_slot_and_suffix(hasher: SlotHasher, parsed: &key::ParsedKey<'_>) ->
                 Keyspace::Items => ItemId::new(&*id).is_ok(),
             };
             let is_valid_rest = if kind == RecordKind::Event {
-                std::str::from_utf8(rest).is_ok_and(|event_id| EventId::new(event_id).is_ok())
+                // The rest is compared with the ids in the value.
+                true
             } else if kind == RecordKind::UserVector {
                 rest.len() == size_of::<u64>()
             } else if kind == RecordKind::StoreRow {

@@ -292,7 +292,7 @@ impl ChildRecordReader {
     /// Both children get the outcomes of idempotent writes and the imported erasure marks, whose slots are unknown.
     fn value_for_child(&self, record_key: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>> {
         Ok(match key::parse(record_key).map(|parsed| parsed.kind) {
-            Some(RecordKind::UserSplit | RecordKind::ItemSplit) => None,
+            Some(RecordKind::UserSplit | RecordKind::ItemSplit | RecordKind::ItemImportSlots) => None,
             Some(RecordKind::MergeActivity) => {
                 // The version is inherited, so a snapshot of the parent can tell whether a merge has touched the child.
                 let mut activity: MergeActivity = decode("list of pending merges", value)?;

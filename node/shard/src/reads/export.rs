@@ -1,15 +1,23 @@
 //! Reads users and pages of events as they are stored, for exports and for the API.
 
+use crate::events::fold_state::read_fold_state;
+use crate::events::{EventRun, Scanned, scan_with_events};
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{self, EventRecord, EventSequence, UserRecord, check_stored_id, decode};
+use crate::layout::record::{UserRecord, check_stored_id, decode};
 use crate::state::view::StateView;
 use crate::users::state_machine::UserShard;
-use docent_types::codec::encoded_len;
+use crate::writes::import_slots;
+use docent_types::append::BlockBytes;
 use docent_types::event::Event;
+use docent_types::event_record::{EventRecord, EventSequence};
+use docent_types::legacy::reserved_keys::context_bytes;
 use docent_types::packed_impressions::packed_record_id;
 use docent_types::user::Consent;
-use docent_types::{EventId, Result, Slot, SlotRange, UserId};
+use docent_types::{EventId, Keyspace, Result, Slot, SlotRange, UserId};
 use std::ops::ControlFlow;
+
+/// A page ends after so many events of other imports, so that it takes a bounded time.
+const MAX_SKIPPED_EVENTS: usize = 100_000;
 
 /// An event with its position in the shard's log.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,6 +44,15 @@ pub struct EventPage {
     pub next: Option<ExportCursor>,
 }
 
+/// A page of an export, in blocks.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BlockPage {
+    /// In the order of [`EventPage::events`]. A user may have several.
+    pub blocks: Vec<(UserId, BlockBytes)>,
+    /// Where the next page starts; `None` on the last page.
+    pub next: Option<ExportCursor>,
+}
+
 impl UserShard {
     /// Returns a page of a user's events in order of event id, starting after `after`, and the cursor for the next page
     /// (`None` on the last). The page has at most `max_events` events and about `max_bytes` stored bytes.
@@ -46,25 +63,22 @@ impl UserShard {
         after: Option<&EventId>,
         (max_events, max_bytes): (usize, usize),
     ) -> Result<(Vec<Event>, Option<EventId>)> {
-        let prefix = self.key(RecordKind::Event, user_id);
-        // The previous page may have ended within a packed record.
-        let from = match after.map(EventId::as_str) {
-            Some(event_id) => key::event_from_text(&prefix, packed_record_id(event_id).unwrap_or(event_id)),
-            None => prefix.clone(),
-        };
+        // The previous page may have ended among the impressions of a list.
+        let first_id = after.map(EventId::as_str).map_or("", |id| packed_record_id(id).unwrap_or(id));
         let mut events: Vec<Event> = Vec::new();
         let mut page_bytes = 0;
         let mut is_full = false;
-        view.scan(&from, key::successor(&prefix).as_deref(), &mut |key, value| {
-            decode_events(user_id, &key[prefix.len()..], value, |SequencedEvent { event, .. }, event_bytes| {
-                if after.is_some_and(|after| event.event_id <= *after) {
-                    return;
+        self.events(user_id).scan_from(view, first_id, &mut |record| {
+            record.for_each_event_by_id(|event| {
+                if after.is_some_and(|after| event.event_id <= after.as_str()) {
+                    return Ok(());
                 }
                 is_full = events.len() >= max_events || page_bytes >= max_bytes;
                 if !is_full {
-                    page_bytes += key.len() + event_bytes;
-                    events.push(event);
+                    page_bytes += exported_bytes(user_id, event);
+                    events.push(event.to_event(user_id.clone())?);
                 }
+                Ok(())
             })?;
             Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
@@ -74,11 +88,12 @@ impl UserShard {
 
     /// Returns all stored events of a user in order of arrival.
     pub fn user_events(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<SequencedEvent>> {
-        let prefix = self.key(RecordKind::Event, user_id);
         let mut events = Vec::new();
-        view.scan_prefix(&prefix, &mut |key, value| {
-            decode_events(user_id, &key[prefix.len()..], value, |event, _| events.push(event))?;
-            Ok(ControlFlow::Continue(()))
+        self.events(user_id).for_each(view, |record| {
+            record.for_each_event_by_id(|event| {
+                events.push(SequencedEvent { sequence: event.sequence, event: event.to_event(user_id.clone())? });
+                Ok(())
+            })
         })?;
         events.sort_by_key(|event| event.sequence);
         Ok(events)
@@ -109,55 +124,119 @@ pub fn scan_users(
     Ok(())
 }
 
-/// Returns the page of the events in `slots` that follows `after`. A page has about `max_bytes` stored bytes, and at
-/// least one event if any remain.
+/// Returns the page of the events in `slots` that follows `after`. A page has about `max_bytes` bytes, and at least one
+/// event if any remain.
+///
+/// # Errors
+/// This and the next two functions fail if the store cannot be read or a record is corrupt.
 pub fn export_events(
     view: &dyn StateView,
     slots: SlotRange,
     after: Option<&ExportCursor>,
     max_bytes: usize,
 ) -> Result<EventPage> {
-    let mut page = EventPage { events: Vec::new(), next: None };
+    export_selected(view, &mut (slots.first..slots.end), after, max_bytes, &|_| true)
+}
+
+/// Like [`export_events`], with only the events that an import has had. A page may be empty before the end.
+pub fn export_import(
+    view: &dyn StateView,
+    slots: SlotRange,
+    import: u32,
+    after: Option<&ExportCursor>,
+    max_bytes: usize,
+) -> Result<EventPage> {
+    let is_indexed = read_fold_state(view)?.is_some_and(|state| state.is_migrated);
+    let written = import_slots::read(view, Keyspace::Users, import)?;
+    let mut slots = (slots.first..slots.end).filter(|slot| !is_indexed || written.contains(Slot(*slot)));
+    export_selected(view, &mut slots, after, max_bytes, &|event| event.imports().any(|number| number == import))
+}
+
+/// Like [`export_events`], without copying each event.
+pub fn export_event_blocks(
+    view: &dyn StateView,
+    slots: SlotRange,
+    after: Option<&ExportCursor>,
+    max_bytes: usize,
+) -> Result<BlockPage> {
+    let mut blocks = Vec::new();
     let mut page_bytes = 0;
-    let first_slot = after.map_or(slots.first, |cursor| cursor.slot.max(slots.first));
-    for slot in first_slot..slots.end {
+    let next = scan_runs(view, &mut (slots.first..slots.end), after, &mut |run| {
+        let user_id = run.user_id()?;
+        for (last_id, block) in run.blocks() {
+            page_bytes += user_id.as_str().len() + block.len();
+            blocks.push((user_id.clone(), BlockBytes(block.into_owned())));
+            if page_bytes >= max_bytes {
+                return Ok(Some(last_id.to_owned()));
+            }
+        }
+        Ok(None)
+    })?;
+    Ok(BlockPage { blocks, next })
+}
+
+fn export_selected(
+    view: &dyn StateView,
+    slots: &mut dyn Iterator<Item = u16>,
+    after: Option<&ExportCursor>,
+    max_bytes: usize,
+    is_selected: &dyn Fn(&EventRecord<'_>) -> bool,
+) -> Result<EventPage> {
+    let mut events = Vec::new();
+    let mut page_bytes = 0;
+    let mut skipped_count = 0;
+    let next = scan_runs(view, slots, after, &mut |run| {
+        let user_id = run.user_id()?;
+        for record in run.records {
+            record.for_each_event_by_id(|event| {
+                if is_selected(event) {
+                    page_bytes += exported_bytes(&user_id, event);
+                    events.push(SequencedEvent { sequence: event.sequence, event: event.to_event(user_id.clone())? });
+                } else {
+                    skipped_count += 1;
+                }
+                Ok(())
+            })?;
+            if page_bytes >= max_bytes || skipped_count >= MAX_SKIPPED_EVENTS {
+                return Ok(Some(record.event_id.to_owned()));
+            }
+        }
+        Ok(None)
+    })?;
+    Ok(EventPage { events, next })
+}
+
+/// Visits the events after the cursor, until `visit` returns the id of the last one that it has taken.
+fn scan_runs(
+    view: &dyn StateView,
+    slots: &mut dyn Iterator<Item = u16>,
+    after: Option<&ExportCursor>,
+    visit: &mut dyn FnMut(&EventRun<'_>) -> Result<Option<String>>,
+) -> Result<Option<ExportCursor>> {
+    let mut next = None;
+    for slot in slots.filter(|slot| after.is_none_or(|cursor| cursor.slot <= *slot)) {
         let prefix = key::prefix(Slot(slot), RecordKind::Event);
         let from = match after {
             Some(cursor) if cursor.slot == slot => key::next_key(&cursor.last_key),
             _ => prefix.clone(),
         };
-        let mut last_key = Vec::new();
-        view.scan(&from, key::successor(&prefix).as_deref(), &mut |key, value| {
-            let (user_id, event_id) = key::split_id(&key[prefix.len()..])?;
-            decode_events(&check_stored_id(UserId::new(user_id))?, event_id, value, |event, event_bytes| {
-                page.events.push(event);
-                page_bytes += key.len() + event_bytes;
-            })?;
-            if page_bytes < max_bytes {
-                return Ok(ControlFlow::Continue(()));
-            }
-            last_key = key.to_vec();
-            Ok(ControlFlow::Break(()))
+        scan_with_events(view, &from, key::successor(&prefix).as_deref(), &mut |scanned| {
+            let Scanned::Events(run) = scanned else { return Ok(ControlFlow::Continue(())) };
+            next = visit(&run)?.map(|last_id| ExportCursor { slot, last_key: key::event(run.user_prefix, &last_id) });
+            Ok(if next.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
-        if !last_key.is_empty() {
-            page.next = Some(ExportCursor { slot, last_key });
+        if next.is_some() {
             break;
         }
     }
-    Ok(page)
+    Ok(next)
 }
 
-/// Visits the events of a record in order of their ids, each with the size that a record of its own would have.
-fn decode_events(
-    user_id: &UserId,
-    record_id: &[u8],
-    value: &[u8],
-    mut visit: impl FnMut(SequencedEvent, usize),
-) -> Result<()> {
-    let stored: EventRecord<'_> = decode("event", value)?;
-    stored.for_each_event_by_id(record::decode_event_id(record_id)?, |event_id, single| {
-        let event = single.clone().into_event(user_id.clone(), check_stored_id(EventId::new(event_id))?)?;
-        visit(SequencedEvent { sequence: single.sequence, event }, encoded_len(single));
-        Ok(())
-    })
+/// Returns about the size of a single event in a message.
+fn exported_bytes(user_id: &UserId, event: &EventRecord<'_>) -> usize {
+    /// The lengths of the texts, and the numbers.
+    const FIXED_BYTES: usize = 32;
+    let texts = [event.event_id, user_id.as_str(), event.item_id, event.event_type];
+    let optional_texts = [event.session_id, event.recommendation_id].into_iter().flatten();
+    FIXED_BYTES + texts.into_iter().chain(optional_texts).map(str::len).sum::<usize>() + context_bytes(event)
 }

@@ -1,16 +1,18 @@
 //! Reads one page of a shard's items or users, in the order that [`docent_types::listing`] defines.
 
+use crate::events::{Scanned, scan_with_events};
 use crate::items::state_machine::to_item_state;
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{EventRecord, UserRecord, check_stored_id, decode};
+use crate::layout::record::{UserRecord, check_stored_id, decode};
 use crate::state::view::StateView;
 use crate::users::state_machine::UserShard;
+use docent_types::event_record::EventRecord;
 use docent_types::item::ItemState;
 use docent_types::listing::{
     ListPosition, MAX_SAMPLED_EVENTS_PER_USER, PageBudget, PrefixPage, SampledEvent, ShardPage, UserEventSample,
 };
 use docent_types::user::User;
-use docent_types::{Result, Slot, SlotRange, UserId};
+use docent_types::{Keyspace, Result, Slot, SlotRange, UserId};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -131,33 +133,46 @@ pub fn find_items(view: &dyn StateView, scope: PrefixScope<'_>) -> Result<Prefix
 pub fn sample_events(view: &dyn StateView, scope: ListScope<'_>) -> Result<ShardPage<UserEventSample>> {
     let mut budget = scope.budget;
     let mut users: Vec<UserEventSample> = Vec::new();
-    let mut current_user_id = String::new();
     let mut records_read = 0;
-    let stopped_at = scan_records(view, scope, RecordKind::Event, &mut |user_id, value| {
-        if user_id != current_user_id {
+    let mut stopped_at = None;
+    let ListPosition { slot, first_id } = scope.from;
+    let from = key::append_id(key::prefix(*slot, RecordKind::Event), first_id);
+    let to = key::slot_start(Keyspace::Users, scope.end_slot);
+    scan_with_events(view, &from, Some(&to), &mut |scanned| {
+        let Scanned::Events(run) = scanned else { return Ok(ControlFlow::Continue(())) };
+        if run.is_first {
             if let Some(previous) = users.last() {
                 budget.charge(previous);
             }
-            if budget.is_exhausted() {
-                return Ok(ControlFlow::Break(()));
+            if !budget.is_exhausted() {
+                users.push(UserEventSample::default());
             }
-            user_id.clone_into(&mut current_user_id);
-            users.push(UserEventSample::default());
         }
-        let Some(user) = users.last_mut() else { return Ok(ControlFlow::Continue(())) };
-        decode::<EventRecord<'_>>("event", value)?.for_each_event(|event| {
-            user.event_count += 1;
-            if user.events.len() < MAX_SAMPLED_EVENTS_PER_USER {
-                let EventRecord { item_id, event_type, value, timestamp_ms, .. } = *event;
-                let event_type = event_type.to_owned();
-                user.events.push(SampledEvent { item_id: item_id.to_owned(), event_type, value, timestamp_ms });
+        if let Some(user) = users.last_mut().filter(|_| !budget.is_exhausted()) {
+            for record in run.records {
+                record.for_each_event(|event| {
+                    add_to_sample(user, event);
+                    Ok(())
+                })?;
+                records_read += record.event_count() as u64;
             }
-            records_read += 1;
-            Ok(())
-        })?;
-        Ok(if records_read < MAX_USER_RECORDS_READ { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            if records_read < MAX_USER_RECORDS_READ {
+                return Ok(ControlFlow::Continue(()));
+            }
+        }
+        stopped_at = Some(ListPosition { slot: run.user_key()?.slot, first_id: run.user_id()?.into() });
+        Ok(ControlFlow::Break(()))
     })?;
     Ok(shard_page(users, stopped_at, scope.end_slot))
+}
+
+fn add_to_sample(user: &mut UserEventSample, event: &EventRecord<'_>) {
+    user.event_count += 1;
+    if user.events.len() < MAX_SAMPLED_EVENTS_PER_USER {
+        let EventRecord { item_id, event_type, value, timestamp_ms, .. } = *event;
+        let event_type = event_type.to_owned();
+        user.events.push(SampledEvent { item_id: item_id.to_owned(), event_type, value, timestamp_ms });
+    }
 }
 
 pub fn shard_page<T>(entries: Vec<T>, stopped_at: Option<ListPosition>, end_slot: u16) -> ShardPage<T> {

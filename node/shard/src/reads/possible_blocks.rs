@@ -31,10 +31,15 @@ impl UserShard {
         let mut tx = Transaction::new(view);
         for (log_index, command) in pending {
             // Skip these commands, which make up most of the log and affect neither blocks nor merges.
-            if matches!(
-                command,
-                UserCommand::Append { .. } | UserCommand::StoreRecommendations { .. } | UserCommand::Enroll { .. }
-            ) {
+            if matches!(command.innermost(), UserCommand::AppendEvents { .. })
+                || matches!(
+                    command,
+                    UserCommand::Append { .. }
+                        | UserCommand::FoldEvents(_)
+                        | UserCommand::StoreRecommendations { .. }
+                        | UserCommand::Enroll { .. }
+                )
+            {
                 continue;
             }
             self.apply(&mut tx, log_index, command)?;

@@ -79,7 +79,7 @@ mod tests {
             // These name a person only during a merge or an erasure, which the gateway finishes before an export.
             PendingErasures | MergeActivity => false,
             // These name no person.
-            Results | ImportedPlacementKeys => false,
+            Results | ImportedPlacementKeys | Fold | UserImportSlots | ItemImportSlots => false,
             UserLineage | WriteOutcome | WriteExpiry | IngestCount | UserSplit | Purge | Receipt | EventExpiry => false,
             // These hold only short hashes and times, until the next writes displace them.
             UserWriteTimes | ItemWriteTimes => false,
@@ -135,6 +135,8 @@ mod tests {
             position: None,
             context: Default::default(),
             import: None,
+            origin: Default::default(),
+            kind: Default::default(),
         };
         apply(&mut view, UserCommand::Append { events: vec![event], received_ms: 20 });
         let recommendation = StoredRecommendation {

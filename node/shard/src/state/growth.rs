@@ -1,9 +1,9 @@
 //! Measures what records and commands add to a collection's stored bytes.
 
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{EventRecord, decode};
 use crate::{StateView, WriteBatch};
-use docent_types::Result;
+use docent_types::event_block::BlockSummary;
+use docent_types::{Result, legacy};
 
 /// How a command changes the items, the rows of stores and the block lists. Records that expire are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,14 +34,19 @@ impl RecordGrowth {
     }
 }
 
-/// Returns true for the records that a page can multiply: its events, and served lists and enrollments, which do not
-/// record who has asked for them.
-pub fn is_charged_to_browsers(key: &[u8], value: &[u8]) -> bool {
+/// Returns the bytes of a record that a page can multiply: its share of the events, and served lists and enrollments,
+/// which do not record who has asked for them.
+pub fn bytes_charged_to_browsers(key: &[u8], value: &[u8]) -> usize {
+    let bytes = key.len() + value.len();
     match key::parse(key).map(|parsed| parsed.kind) {
-        Some(RecordKind::Event) => {
-            decode::<EventRecord<'_>>("event", value).is_ok_and(|event| event.browser_mark().is_some())
+        Some(RecordKind::Event) if legacy::is_flat_record(value) => {
+            bytes * usize::from(legacy::decode_record("", value).is_ok_and(|event| event.is_from_browser()))
         }
-        Some(RecordKind::StoredRecommendation | RecordKind::RecommendationWindow | RecordKind::Enrollments) => true,
-        _ => false,
+        Some(RecordKind::Event) => {
+            let Ok(block) = BlockSummary::parse(value) else { return 0 };
+            bytes * block.browser_event_count().unwrap_or(0) / block.event_count().max(1)
+        }
+        Some(RecordKind::StoredRecommendation | RecordKind::RecommendationWindow | RecordKind::Enrollments) => bytes,
+        _ => 0,
     }
 }

@@ -3,19 +3,20 @@
 //! Beyond the quota, old events give way to new ones, so that a loyal visitor's lists stay fresh. Events that a backend
 //! reported neither count nor are evicted. Replicas must agree on the limits, so changing one needs a new format.
 
+use crate::events::UserEvents;
 use crate::layout::key::RecordKind;
-use crate::layout::record::{
-    BrowserUsage, EventRecord, EventSequence, check_stored_id, decode, decode_event_id, encode,
-};
+use crate::layout::record::{BrowserUsage, check_stored_id, encode};
 use crate::state::view::{StateView, Transaction};
-use crate::users::impressions::EventLocation;
+use crate::users::impressions::{EventLocation, delete_located};
 use crate::users::purge;
 use crate::users::state_machine::UserShard;
 use docent_types::command::UserOutcome;
+use docent_types::event_record::{EventRecord, EventSequence};
+use docent_types::legacy::reserved_keys::context_bytes;
 use docent_types::{EventId, Result, UserId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{AddAssign, ControlFlow};
+use std::ops::AddAssign;
 
 const MAX_USAGE: BrowserUsage = BrowserUsage { event_count: 10_000, text_bytes: 2_000_000 };
 /// An eviction reads all of the user's events, so it makes room for many new ones.
@@ -37,8 +38,7 @@ impl BrowserUsage {
         }
         let fields = [Some(event.item_id), Some(event.event_type), event.session_id, event.recommendation_id];
         let field_bytes: usize = fields.into_iter().flatten().map(str::len).sum();
-        let context_bytes: usize = event.context.iter().map(|(key, value)| key.len() + value.len()).sum();
-        Some(BrowserUsage { event_count: 1, text_bytes: (field_bytes + context_bytes) as u64 })
+        Some(BrowserUsage { event_count: 1, text_bytes: (field_bytes + context_bytes(event)) as u64 })
     }
 
     pub(crate) fn is_over_quota(self) -> bool {
@@ -84,22 +84,23 @@ impl UserShard {
         let user = self.user_record(tx, user_id)?;
         let Some(mut user) = user.filter(|user| user.browser_usage.is_over_quota()) else { return Ok(0) };
 
+        let events = self.events(user_id);
         let mut running_total = BrowserUsage::default();
-        let mut evicted_count = 0;
+        let mut evicted = Vec::new();
         user.browser_usage = running_total;
-        for event in events_by_priority(tx, &self.key(RecordKind::Event, user_id))? {
+        for event in events_by_priority(tx, &events)? {
             running_total += event.usage;
             if running_total.exceeds(MAX_USAGE_AFTER_EVICTION) {
-                event.location.delete(tx)?;
-                evicted_count += 1;
+                evicted.push(event.location);
             } else {
                 user.browser_usage = running_total;
             }
         }
+        delete_located(tx, &events, &evicted)?;
         tx.put(self.key(RecordKind::User, user_id), encode(&user));
         // An evicted event never expires, so without a purge it could stay in the files beyond its retention period.
-        purge::record_removal(tx, evicted_count > 0, &UserOutcome::Done)?;
-        Ok(evicted_count)
+        purge::record_removal(tx, !evicted.is_empty(), &UserOutcome::Done)?;
+        Ok(evicted.len() as u64)
     }
 
     /// Returns the ids of the events that an eviction would take first, so that the leader can delete them while it
@@ -108,49 +109,47 @@ impl UserShard {
     /// # Errors
     /// Fails if the store cannot be read or a record is corrupt.
     pub fn browser_events_to_trim(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<EventId>> {
-        let prefix = self.key(RecordKind::Event, user_id);
+        let events = self.events(user_id);
         let mut running_total = BrowserUsage::default();
-        let mut record_keys = BTreeSet::new();
-        for event in events_by_priority(view, &prefix)? {
+        let mut record_ids = BTreeSet::new();
+        for event in events_by_priority(view, &events)? {
             running_total += event.usage;
             if running_total.exceeds(MAX_USAGE_AFTER_TRIMMING) {
-                record_keys.insert(event.location.into_key());
+                record_ids.insert(event.location.record_id);
             }
         }
-
         let mut event_ids = Vec::new();
-        for key in record_keys {
-            let Some(value) = view.get(&key)? else { continue };
-            let record: EventRecord<'_> = decode("event", &value)?;
-            record.for_each_event_by_id(decode_event_id(&key[prefix.len()..])?, |event_id, _| {
-                event_ids.push(check_stored_id(EventId::new(event_id))?);
+        events.for_each(view, |record| {
+            if !record_ids.contains(record.event_id) {
+                return Ok(());
+            }
+            record.for_each_event_by_id(|event| {
+                event_ids.push(check_stored_id(EventId::new(event.event_id))?);
                 Ok(())
-            })?;
-        }
+            })
+        })?;
         Ok(event_ids)
     }
 }
 
 /// Returns a user's events from browsers in the order in which they are kept: the protected dislikes, the newest other
 /// event of each type, the second newest of each type, and so on. Thousands of impressions thus displace no rating.
-fn events_by_priority(view: &dyn StateView, event_prefix: &[u8]) -> Result<Vec<EvictionCandidate>> {
+fn events_by_priority(view: &dyn StateView, events: &UserEvents) -> Result<Vec<EvictionCandidate>> {
     let mut candidates: Vec<EvictionCandidate> = Vec::new();
-    view.scan_prefix(event_prefix, &mut |key, value| {
-        let record: EventRecord<'_> = decode("event", value)?;
+    events.for_each(view, |record| {
         record.for_each_event(|event| {
             let Some(usage) = BrowserUsage::for_event(event) else { return Ok(()) };
             let candidate = EvictionCandidate {
-                location: EventLocation::new(key, &record, event),
+                location: EventLocation::new(record, event),
                 event_type: event.event_type.to_owned(),
-                is_dislike: event.browser_mark().is_some_and(|mark| mark.is_dislike),
+                is_dislike: event.origin.browser.is_some_and(|mark| mark.is_dislike),
                 timestamp_ms: event.timestamp_ms,
                 sequence: event.sequence,
                 usage,
             };
             candidates.push(candidate);
             Ok(())
-        })?;
-        Ok(ControlFlow::Continue(()))
+        })
     })?;
 
     candidates.sort_by_key(|event| event.sequence);
@@ -181,7 +180,6 @@ fn events_by_priority(view: &dyn StateView, event_prefix: &[u8]) -> Result<Vec<E
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::key;
     use crate::state::view::InMemoryView;
     use docent_placement::SlotHasher;
     use docent_types::ItemId;
@@ -202,10 +200,12 @@ mod tests {
             position: None,
             context: BTreeMap::new(),
             import: None,
+            origin: Default::default(),
+            kind: Default::default(),
         };
         if is_sent_by_browser {
             let is_dislike = event_type == "dislike";
-            event.set_browser_mark(BrowserMark { is_dislike, is_listed: false, arrival_ms: timestamp_ms });
+            event.set_browser_mark(BrowserMark { is_dislike, is_listed: false, arrival_ms: None });
         }
         event
     }
@@ -219,9 +219,9 @@ mod tests {
         let command = UserCommand::Append { events, received_ms: 0 };
         assert_eq!(shard.apply(&mut tx, 1, command).unwrap().1.evicted_event_count, 2_001);
 
-        let prefix = shard.key(RecordKind::Event, &UserId::new("ann").unwrap());
+        let events = shard.events(&UserId::new("ann").unwrap());
         for (event_id, is_kept) in [("0", true), ("3999", true), ("4000", false), ("10000", true)] {
-            assert_eq!(tx.contains(&key::event_from_text(&prefix, event_id)).unwrap(), is_kept, "{event_id}");
+            assert_eq!(events.contains(&tx, event_id).unwrap(), is_kept, "{event_id}");
         }
     }
 
@@ -262,9 +262,9 @@ mod tests {
         assert_eq!(append(4, vec![event(10_001, "view", true)]), 2_001);
         assert_eq!(append(5, vec![event(10_002, "view", true)]), 0);
 
-        let prefix = shard.key(RecordKind::Event, &UserId::new("ann").unwrap());
+        let events = shard.events(&UserId::new("ann").unwrap());
         for (event_id, is_kept) in [("0", true), ("1", true), ("2002", false), ("2003", true), ("10001", true)] {
-            assert_eq!(tx.contains(&key::event_from_text(&prefix, event_id)).unwrap(), is_kept, "{event_id}");
+            assert_eq!(events.contains(&tx, event_id).unwrap(), is_kept, "{event_id}");
         }
     }
 }

@@ -57,6 +57,7 @@ impl UserShard {
             UserCommand::Append { events, .. } | UserCommand::ReplaceEvents { events } => {
                 events.iter().map(|event| &event.user_id).collect()
             }
+            UserCommand::AppendEvents { events, .. } => events.user_ids().collect(),
             UserCommand::Merge { link, step: step @ (MergeStep::Freeze | MergeStep::AcceptVisitor { .. }) } => {
                 BTreeSet::from([step.target(link)])
             }

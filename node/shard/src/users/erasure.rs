@@ -6,15 +6,14 @@
 
 use crate::ApplyEffects;
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{
-    self, ErasedRecord, EventRecord, EventSequence, UserRecord, corruption_error, decode, encode,
-};
+use crate::layout::record::{ErasedRecord, UserRecord, corruption_error, decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::merge::conflict;
 use crate::users::state_machine::UserShard;
 use docent_placement::SlotHasher;
 use docent_types::command::UserOutcome;
 use docent_types::error::Result;
+use docent_types::event_record::EventSequence;
 use docent_types::limits::{MAX_ERASED_EVENT_IDS, MAX_IMPORTED_ERASURE_KEYS};
 use docent_types::merge::{ErasureMark, MergeLink, PendingAliasErasure};
 use docent_types::order_owner::{HeldOrder, OrderHolder, OrderRead};
@@ -118,7 +117,9 @@ pub(crate) struct RemovedEvents {
 struct RemovedEvent {
     is_in_future: bool,
     sequence: EventSequence,
-    key: Vec<u8>,
+    /// Its place in the order of the ids.
+    index: usize,
+    id_hash: [u8; 4],
     timestamp_ms: i64,
 }
 
@@ -238,29 +239,31 @@ impl UserShard {
         user_id: &UserId,
         max_valid_time_ms: Option<i64>,
     ) -> Result<RemovedEvents> {
-        let prefix = self.key(RecordKind::Event, user_id);
+        let stored = self.events(user_id);
         let mut latest_ms = i64::MIN;
         let mut events: Vec<RemovedEvent> = Vec::new();
-        tx.scan_prefix(&prefix, &mut |key, value| {
-            let event: EventRecord<'_> = decode("event", value)?;
-            let is_in_future = max_valid_time_ms.is_some_and(|max_ms| event.timestamp_ms > max_ms);
-            let timestamp_ms = event.timestamp_ms;
-            events.push(RemovedEvent { is_in_future, sequence: event.sequence, key: key.to_vec(), timestamp_ms });
-            Ok(ControlFlow::Continue(()))
+        stored.for_each(tx, |event| {
+            events.push(RemovedEvent {
+                is_in_future: max_valid_time_ms.is_some_and(|max_ms| event.timestamp_ms > max_ms),
+                sequence: event.sequence,
+                index: events.len(),
+                id_hash: self.erasure_hasher.event_hash(event.event_id),
+                timestamp_ms: event.timestamp_ms,
+            });
+            Ok(())
         })?;
+        stored.delete_all(tx)?;
         events.sort_unstable();
 
         let mut newest_id_hashes = Vec::new();
-        for RemovedEvent { is_in_future, key, timestamp_ms, .. } in events.into_iter().rev() {
+        for RemovedEvent { is_in_future, id_hash, timestamp_ms, .. } in events.into_iter().rev() {
             let is_listed = newest_id_hashes.len() < MAX_ERASED_EVENT_IDS;
             if !is_listed || !is_in_future {
                 latest_ms = latest_ms.max(timestamp_ms);
             }
             if is_listed {
-                let event_id = record::decode_event_id(&key[prefix.len()..])?;
-                newest_id_hashes.push(self.erasure_hasher.event_hash(event_id));
+                newest_id_hashes.push(id_hash);
             }
-            tx.delete(key);
         }
         Ok(RemovedEvents { latest_ms, newest_id_hashes })
     }

@@ -99,14 +99,12 @@ impl UserShard {
             Err(outcome) => return Ok(FilteredChunk::Respond(outcome)),
         };
 
-        let mut chain = ContentHashChain { record_count: lineage.record_count, digest: lineage.content_digest };
         let mut current = CurrentUserMark::default();
         let mut records = Vec::with_capacity(page.records.len());
         let mut remaining = page.records.as_slice();
         while !remaining.is_empty() {
             let (key, value, rest) =
                 read_frame(remaining).ok_or_else(|| corruption_error("a page of the backup is truncated"))?;
-            chain.add(key, value)?;
             // Each erasure of a stored user has a later time than the one before.
             let erased_ms = self.erasure_time_of_owner(view, key, &mut current)?;
             let is_erased = erased_ms.is_some() && erased_ms > page.erasure_times.get(&current.mark_key).copied();
@@ -115,9 +113,16 @@ impl UserShard {
             }
             remaining = rest;
         }
-        let is_filtered = records.len() < page.records.len();
-        let digest = UnfilteredDigest { record_count: chain.record_count, content_digest: chain.digest };
-        let unfiltered = if is_filtered { Some(digest) } else { None };
+        let mut unfiltered = None;
+        if records.len() < page.records.len() {
+            let mut chain = ContentHashChain { record_count: lineage.record_count, digest: lineage.content_digest };
+            let mut remaining = page.records.as_slice();
+            while let Some((key, value, rest)) = read_frame(remaining) {
+                chain.add(key, value)?;
+                remaining = rest;
+            }
+            unfiltered = Some(UnfilteredDigest { record_count: chain.record_count, content_digest: chain.digest });
+        }
         Ok(FilteredChunk::Propose(RestoreChunk { backup: restore, chunk_number, records, unfiltered }))
     }
 

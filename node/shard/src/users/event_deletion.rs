@@ -4,28 +4,27 @@
 //! user's record, which an append reads anyway, and which an alias keeps after a merge.
 
 use crate::ApplyEffects;
-use crate::layout::event_view::EventView;
-use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{DeletedEvent, EventRecord, EventSequence, UserRecord, decode, decode_event_id, encode};
+use crate::events::UserEvents;
+use crate::layout::key::RecordKind;
+use crate::layout::record::{DeletedEvent, UserRecord, encode};
 use crate::state::view::{StateView, Transaction};
-use crate::users::impressions::EventLocation;
-use crate::users::order_lines::{LineState, source_time_ms};
+use crate::users::append_command::{AppendedEvent, Dating};
+use crate::users::impressions::{EventLocation, delete_located};
+use crate::users::order_lines::LineState;
 use crate::users::state_machine::UserShard;
-use docent_types::command::{
-    DeletionReason, EventSelector, SHARED_APPEND_RECEIVED_MS, SOURCE_APPEND_RECEIVED_MS, UserOutcome,
-};
+use docent_types::command::{DeletionReason, EventSelector, UserCommand, UserOutcome};
+use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
-use docent_types::packed_impressions::{PACKED_POSITION, packed_record_id};
+use docent_types::packed_impressions::packed_record_id;
 use docent_types::{EventId, Result, UserId};
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 
 /// An event that is about to be deleted.
 struct EventToDelete {
     location: EventLocation,
     sequence: EventSequence,
-    /// Its mark, which still has the time of the event.
-    mark: DeletedEvent,
+    /// Its mark if it is to leave one, which still has the time of the event.
+    mark: Option<DeletedEvent>,
 }
 
 impl UserShard {
@@ -36,7 +35,9 @@ impl UserShard {
         selector: EventSelector,
         reason: Option<DeletionReason>,
     ) -> Result<(UserOutcome, ApplyEffects)> {
-        let events = self.select_events(tx, &self.key(RecordKind::Event, &user_id), selector)?;
+        let stored = self.events(&user_id);
+        let marks_events = matches!(reason, Some(DeletionReason::Unwanted { .. }));
+        let events = self.select_events(tx, &stored, &selector, marks_events)?;
         if events.is_empty() {
             return Ok((UserOutcome::Deleted(0), ApplyEffects::default()));
         }
@@ -44,66 +45,76 @@ impl UserShard {
             self.mark_deleted_events(tx, &user_id, &events, deleted_ms, should_mark_rows)?;
         }
         let outcome = UserOutcome::Deleted(events.len() as u64);
-        for event in events {
-            event.location.delete(tx)?;
-        }
+        delete_located(tx, &stored, &Vec::from_iter(events.into_iter().map(|event| event.location)))?;
         if reason == Some(DeletionReason::UndoneImport) && !self.has_any_data(tx, &user_id)? {
             tx.delete(self.key(RecordKind::User, &user_id));
         }
         Ok((outcome, ApplyEffects { users_changed: vec![user_id], ..ApplyEffects::default() }))
     }
 
+    /// Deletes the events of an import that is undone, for all users but those who are being merged or are aliases.
+    pub(crate) fn undo_events(
+        &self,
+        tx: &mut Transaction<'_>,
+        events: Vec<(UserId, Vec<EventId>)>,
+    ) -> Result<(UserOutcome, ApplyEffects)> {
+        let mut event_count = 0;
+        let mut redirected = Vec::new();
+        let mut users_changed = BTreeSet::new();
+        for (index, (user_id, event_ids)) in (0..).zip(events) {
+            let reason = Some(DeletionReason::UndoneImport);
+            let deletion = UserCommand::DeleteEvents { user_id, events: EventSelector::Ids(event_ids), reason };
+            let (outcome, effects) = self.execute(tx, 0, deletion)?;
+            match outcome {
+                UserOutcome::Deleted(count) => event_count += count,
+                _ => redirected.push(index),
+            }
+            users_changed.extend(effects.users_changed);
+        }
+        let effects = ApplyEffects { users_changed: Vec::from_iter(users_changed), ..ApplyEffects::default() };
+        Ok((UserOutcome::Undone { event_count, redirected }, effects))
+    }
+
     /// Returns true if `event` repeats one of the `deleted` ones. An id can be used again for other content, or with a
-    /// time after the deletion. That time must be the client's own, and not `received_ms`, which each retry gets anew.
+    /// time after the deletion. That time must be the client's own, and not that of its arrival.
     pub(crate) fn repeats_deleted_event(
         &self,
         deleted: &[DeletedEvent],
-        event: &EventView<'_>,
-        received_ms: Option<i64>,
+        event: &EventRecord<'_>,
+        dating: Dating,
     ) -> bool {
-        // The items of a packed event are checked one by one.
-        if deleted.is_empty() || (event.position == PACKED_POSITION && packed_record_id(event.event_id).is_some()) {
+        // The impressions of a list are checked one by one.
+        if deleted.is_empty() || event.is_list() {
             return false;
         }
         let id_hash = self.erasure_hasher.event_hash(event.event_id);
         let content_hash = self.content_hash(event.event_id, event.item_id, event.event_type, event.value);
-        let received_ms = received_ms.filter(|received_ms| *received_ms != SHARED_APPEND_RECEIVED_MS);
-        let has_own_time = match received_ms {
-            Some(SOURCE_APPEND_RECEIVED_MS) => source_time_ms(&event.context, event.timestamp_ms) > 0,
-            Some(received_ms) => received_ms != event.timestamp_ms,
-            None => false,
+        let has_own_time = match dating {
+            Dating::Client => true,
+            Dating::Row => event.source_time_ms() > 0,
+            Dating::Arrival | Dating::Unknown | Dating::Copy => false,
         };
         let mut marks = deleted.iter().filter(|mark| mark.id_hash == id_hash && mark.content_hash == content_hash);
         marks.any(|mark| !has_own_time || event.timestamp_ms <= mark.deleted_ms)
     }
 
     /// Returns true if a source would bring back a deleted event under another id or with other content, as it does
-    /// after a change of its query or the cancellation of an order line.
-    pub(crate) fn repeats_deleted_row(
-        &self,
-        view: &dyn StateView,
-        user: &UserRecord,
-        event: &EventView<'_>,
-        received_ms: Option<i64>,
-    ) -> Result<bool> {
-        let is_from_source = matches!(received_ms, None | Some(SOURCE_APPEND_RECEIVED_MS));
+    /// after a change of its query or the cancellation of an order line. The caller must check that no event has its id,
+    /// because a similar one that the person has kept must still get its corrections.
+    pub(crate) fn matches_deleted_row(&self, user: &UserRecord, appended: &AppendedEvent<'_>) -> bool {
+        let event = &appended.record;
+        let is_from_source = matches!(appended.dating, Dating::Row | Dating::Copy);
         if !is_from_source || user.deleted_events.is_empty() || packed_record_id(event.event_id).is_some() {
-            return Ok(false);
+            return false;
         }
-        let time_ms = source_time_ms(&event.context, event.timestamp_ms);
+        let time_ms = event.source_time_ms();
         // A row that had no time when it was deleted may have one now.
         let row_hashes = [Some(self.row_hash(event.item_id, time_ms)), Some(self.row_hash(event.item_id, 0))];
         // A row gets another item when its product is deleted, or when another variant stands for that product.
         let id_hash = self.erasure_hasher.event_hash(event.event_id);
         let mut marks = user.deleted_events.iter().filter(|mark| mark.row_hash.is_some() && time_ms <= mark.deleted_ms);
-        let is_marked = user.deletion_overflow_ms.is_some_and(|overflow_ms| time_ms <= overflow_ms)
-            || marks.any(|mark| mark.id_hash == id_hash || row_hashes.contains(&mark.row_hash));
-        if !is_marked {
-            return Ok(false);
-        }
-        // A similar event that the person has kept must still get its corrections.
-        let prefix = self.key(RecordKind::Event, &UserId::new(event.user_id)?);
-        Ok(!view.contains(&key::event_from_text(&prefix, event.event_id))?)
+        user.deletion_overflow_ms.is_some_and(|overflow_ms| time_ms <= overflow_ms)
+            || marks.any(|mark| mark.id_hash == id_hash || row_hashes.contains(&mark.row_hash))
     }
 
     fn row_hash(&self, item_id: &str, time_ms: i64) -> [u8; 4] {
@@ -150,10 +161,11 @@ impl UserShard {
     ) -> Result<()> {
         let mut marks = Vec::with_capacity(events.len());
         for event in events {
+            let Some(mark) = &event.mark else { continue };
             let mark = DeletedEvent {
-                deleted_ms: deleted_ms.max(event.mark.deleted_ms),
-                row_hash: event.mark.row_hash.filter(|_| should_mark_rows),
-                ..event.mark
+                deleted_ms: deleted_ms.max(mark.deleted_ms),
+                row_hash: mark.row_hash.filter(|_| should_mark_rows),
+                ..*mark
             };
             marks.push((event.sequence, mark));
         }
@@ -175,7 +187,7 @@ impl UserShard {
     fn has_any_data(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
         Ok(self.user_record(view, user_id)? != Some(UserRecord::default())
             || self.has_blocks_lists_or_vectors(view, user_id)?
-            || self.has_events(view, user_id)?)
+            || !self.events(user_id).is_empty(view)?)
     }
 
     pub(super) fn has_blocks_lists_or_vectors(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
@@ -184,55 +196,50 @@ impl UserShard {
             || !self.vectors(view, user_id)?.is_empty())
     }
 
-    /// Returns the selected events, given the prefix of their user's events.
+    /// Returns the selected events, in the order of their ids.
     fn select_events(
         &self,
         view: &dyn StateView,
-        prefix: &[u8],
-        selector: EventSelector,
+        events: &UserEvents,
+        selector: &EventSelector,
+        marks_events: bool,
     ) -> Result<Vec<EventToDelete>> {
-        let wanted_ids: BTreeSet<&str> = match &selector {
+        let mut wanted_ids: Vec<&str> = match selector {
             EventSelector::Ids(ids) => ids.iter().map(EventId::as_str).collect(),
-            EventSelector::Item(_) => BTreeSet::new(),
+            EventSelector::Item(_) => Vec::new(),
         };
+        wanted_ids.sort_unstable();
         let mut selected = Vec::new();
-        let mut select_from = |key: &[u8], value: &[u8]| -> Result<()> {
-            let record: EventRecord<'_> = decode("event", value)?;
-            let record_id = decode_event_id(&key[prefix.len()..])?;
-            record.for_each_event_by_id(record_id, |event_id, event| {
-                let is_selected = match &selector {
-                    EventSelector::Ids(_) => wanted_ids.contains(event_id),
+        let mut select_from = |record: &EventRecord<'_>| {
+            record.for_each_event_by_id(|event| {
+                let is_selected = match selector {
+                    EventSelector::Ids(_) => wanted_ids.binary_search(&event.event_id).is_ok(),
                     EventSelector::Item(item_id) => event.item_id == item_id.as_str(),
                 };
                 if is_selected {
-                    let mark = DeletedEvent {
-                        id_hash: self.erasure_hasher.event_hash(record_id),
-                        content_hash: self.content_hash(record_id, event.item_id, event.event_type, event.value),
-                        deleted_ms: event.timestamp_ms,
-                        row_hash: Some(
-                            self.row_hash(event.item_id, source_time_ms(&event.context, event.timestamp_ms)),
-                        ),
-                    };
-                    let location = EventLocation::new(key, &record, event);
+                    let mark = marks_events.then(|| self.deletion_mark(record.event_id, event));
+                    let location = EventLocation::new(record, event);
                     selected.push(EventToDelete { location, sequence: event.sequence, mark });
                 }
                 Ok(())
             })
         };
-        match &selector {
+        match selector {
             EventSelector::Ids(_) => {
-                let record_ids = BTreeSet::from_iter(wanted_ids.iter().map(|&id| packed_record_id(id).unwrap_or(id)));
-                for record_id in record_ids {
-                    let key = key::event_from_text(prefix, record_id);
-                    if let Some(value) = view.get(&key)? {
-                        select_from(&key, &value)?;
-                    }
-                }
+                let record_ids = wanted_ids.iter().map(|&id| packed_record_id(id).unwrap_or(id)).collect();
+                events.for_each_with_id(view, record_ids, &mut select_from)?;
             }
-            EventSelector::Item(_) => {
-                view.scan_prefix(prefix, &mut |key, value| select_from(key, value).map(ControlFlow::Continue))?
-            }
+            EventSelector::Item(_) => events.for_each(view, &mut select_from)?,
         }
         Ok(selected)
+    }
+
+    fn deletion_mark(&self, record_id: &str, event: &EventRecord<'_>) -> DeletedEvent {
+        DeletedEvent {
+            id_hash: self.erasure_hasher.event_hash(record_id),
+            content_hash: self.content_hash(record_id, event.item_id, event.event_type, event.value),
+            deleted_ms: event.timestamp_ms,
+            row_hash: Some(self.row_hash(event.item_id, event.source_time_ms())),
+        }
     }
 }

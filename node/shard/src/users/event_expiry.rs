@@ -5,10 +5,12 @@
 
 use crate::ApplyEffects;
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{self, EventRecord, UserRecord, check_stored_id, decode, encode};
+use crate::layout::record::{UserRecord, check_stored_id, decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::state_machine::UserShard;
 use docent_types::command::UserOutcome;
+use docent_types::event::EventKind;
+use docent_types::event_record::EventRecord;
 use docent_types::retention::{ExpiryPass, ExpiryProgress};
 use docent_types::{EventId, Result, Slot, SlotRange, UserId};
 use std::ops::ControlFlow;
@@ -136,18 +138,15 @@ impl ExpiryScan<'_> {
         should_delete: &dyn Fn(&EventRecord<'_>) -> bool,
     ) -> Result<ScannedHistory> {
         let mut history = ScannedHistory::default();
-        let prefix = self.shard.key(RecordKind::Event, user_id);
-        self.view.scan_prefix(&prefix, &mut |event_key, value| {
-            let event: EventRecord<'_> = decode("event", value)?;
+        self.shard.events(user_id).scan(self.view, |event| {
             history.event_count += 1;
-            history.keeps_visitor = history.keeps_visitor || keeps_visitor(self.pass, &event);
-            if should_delete(&event) {
+            history.keeps_visitor = history.keeps_visitor || keeps_visitor(self.pass, event);
+            if should_delete(event) {
                 if history.expired.len() == limit {
                     history.has_more_expired = true;
                     return Ok(ControlFlow::Break(()));
                 }
-                let event_id = record::decode_event_id(&event_key[prefix.len()..])?;
-                history.expired.push(check_stored_id(EventId::new(event_id))?);
+                history.expired.push(check_stored_id(EventId::new(event.event_id))?);
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -183,9 +182,12 @@ fn keeps_visitor(pass: &ExpiryPass, event: &EventRecord<'_>) -> bool {
     expiry.keeps_visitor(event.event_type, event.timestamp_ms, pass.started_ms) || has_import(event)
 }
 
-/// Returns true if any event of the record was imported. A malformed record counts too, so that it is kept.
+/// Returns true if any event of the record was imported.
 fn has_import(record: &EventRecord<'_>) -> bool {
-    !record.items().is_ok_and(|items| items.iter().all(|item| item.import.is_none()))
+    match &record.kind {
+        EventKind::Impressions(impressions) => impressions.iter().any(|seen| seen.import.is_some()),
+        _ => record.import.is_some(),
+    }
 }
 
 impl UserShard {
@@ -201,22 +203,15 @@ impl UserShard {
         let mut deleted_count = 0;
         let mut users_changed = Vec::new();
         for (user_id, event_ids) in events {
-            let prefix = self.key(RecordKind::Event, &user_id);
             let may_delete_all = self.is_automatic_expiry_valid(tx, &user_id, &event_ids, &progress.pass)?;
-            for event_id in &event_ids {
-                let event_key = key::event(&prefix, event_id);
-                let Some(bytes) = tx.get(&event_key)? else { continue };
-                // Since the scan, a newer event may have been stored under the same id.
-                let event: EventRecord<'_> = decode("event", &bytes)?;
-                if may_delete_all || is_past_retention(&progress.pass, &event) {
-                    tx.delete(event_key);
-                    deleted_count += 1;
-                }
-            }
+            // Since the scan, a newer event may have been stored under the same id.
+            let should_delete = |event: &EventRecord<'_>| may_delete_all || is_past_retention(&progress.pass, event);
+            let ids = event_ids.iter().map(EventId::as_str).collect();
+            deleted_count += self.events(&user_id).remove(tx, ids, should_delete)?;
             users_changed.push(user_id);
         }
         for user_id in empty_users {
-            if self.has_nothing_but_events(tx, &user_id)? && !self.has_events(tx, &user_id)? {
+            if self.has_nothing_but_events(tx, &user_id)? && self.events(&user_id).is_empty(tx)? {
                 tx.delete(self.key(RecordKind::User, &user_id));
                 users_changed.push(user_id);
             }
@@ -239,22 +234,18 @@ impl UserShard {
         if pass.automatic.is_none() || self.has_merge_target(view, user_id)? {
             return Ok(false);
         }
-        let prefix = self.key(RecordKind::Event, user_id);
-        for event_id in event_ids {
-            let Some(bytes) = view.get(&key::event(&prefix, event_id))? else { continue };
-            let event: EventRecord<'_> = decode("event", &bytes)?;
-            if !is_expired(pass, &event) {
-                return Ok(self.is_unattached(view, user_id)? && !self.has_kept_history(view, user_id, pass)?);
-            }
-        }
-        Ok(true)
+        let mut are_all_expired = true;
+        self.events(user_id).for_each_with_id(view, event_ids.iter().map(EventId::as_str).collect(), |event| {
+            are_all_expired &= is_expired(pass, event);
+            Ok(())
+        })?;
+        Ok(are_all_expired || (self.is_unattached(view, user_id)? && !self.has_kept_history(view, user_id, pass)?))
     }
 
     fn has_kept_history(&self, view: &dyn StateView, user_id: &UserId, pass: &ExpiryPass) -> Result<bool> {
         let mut is_kept = false;
-        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
-            let event: EventRecord<'_> = decode("event", value)?;
-            is_kept |= keeps_visitor(pass, &event);
+        self.events(user_id).scan(view, |event| {
+            is_kept |= keeps_visitor(pass, event);
             Ok(if is_kept { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
         Ok(is_kept)

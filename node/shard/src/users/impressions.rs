@@ -1,111 +1,89 @@
-//! Adds impressions to the packed record of their list, and removes them from it.
+//! Adds impressions to the record of their list, and removes single events, which may be impressions.
 
-use crate::layout::record::{BrowserUsage, EventRecord, decode};
-use crate::state::view::{StateView, Transaction};
-use crate::users::purge;
-use bytes::Bytes;
-use docent_types::command::UserOutcome;
-use docent_types::event::EventOutcome;
-use docent_types::packed_impressions::{MAX_PACKED_ITEMS, PackedItem};
+use crate::events::{EventSlot, Placement, UserEvents};
+use crate::layout::record::BrowserUsage;
+use crate::state::view::Transaction;
+use docent_types::event::{EventOutcome, Impression};
+use docent_types::event_record::EventRecord;
+use docent_types::packed_impressions::MAX_PACKED_ITEMS;
 use docent_types::{Error, Result};
 
 /// What a report of impressions has changed.
-pub(crate) enum ReportOutcome {
+pub(crate) enum ReportOutcome<'a> {
     /// `record` has only the new items, and `usage` is what they take of the browsers' quota.
     Added {
-        record: Bytes,
+        record: Box<EventRecord<'a>>,
         usage: BrowserUsage,
     },
     Unchanged(EventOutcome),
 }
 
-/// Adds to the record at `key` those items of `report` that it lacks and that were not deleted from it.
-pub(crate) fn add_impressions(
-    tx: &mut Transaction<'_>,
-    key: Vec<u8>,
-    report: &EventRecord<'_>,
-    was_deleted: &dyn Fn(&PackedItem<'_>) -> bool,
-) -> Result<ReportOutcome> {
-    let rejection = |error| Ok(ReportOutcome::Unchanged(EventOutcome::Rejected(error)));
-    let mut reported_items = match report.items() {
-        Ok(items) => items,
-        Err(error) => return rejection(error),
-    };
-    let reported_count = reported_items.len();
-    reported_items.retain(|item| !was_deleted(item));
-    // A deleted item is in the log again, whatever the outcome of the others.
-    purge::record_removal(tx, reported_items.len() < reported_count, &UserOutcome::Done)?;
-    if reported_items.is_empty() {
-        return Ok(ReportOutcome::Unchanged(EventOutcome::Erased));
+/// Adds to the record in `slot` those of `reported` that it lacks. `report` has the fields of their list, and its id.
+pub(crate) fn add_impressions<'a>(
+    slot: &mut EventSlot<'a>,
+    report: &EventRecord<'a>,
+    reported: Vec<Impression<&'a str>>,
+) -> ReportOutcome<'a> {
+    let rejection = |field, message| ReportOutcome::Unchanged(EventOutcome::Rejected(Error::invalid(field, message)));
+    if report.position == Some(0) {
+        return rejection("positions", "the impressions of a list are malformed".to_owned());
+    }
+    let list = slot.get().unwrap_or(report);
+    if list.recommendation_id != report.recommendation_id {
+        return rejection("recommendation_id", "another list of this user has an id with the same hash".to_owned());
     }
 
-    let stored_bytes = tx.get(&key)?;
-    let stored = stored_bytes.as_ref().map(|bytes| decode::<EventRecord<'_>>("event", bytes)).transpose()?;
-    let list = stored.as_ref().unwrap_or(report);
-    if list.recommendation_id != report.recommendation_id {
-        return rejection(Error::invalid(
-            "recommendation_id",
-            "another list of this user has an id with the same hash",
-        ));
-    }
-    let mut items = if stored.is_some() { list.items()? } else { Vec::new() };
-    let stored_count = items.len();
+    let mut impressions = slot.get().map(EventRecord::impressions).unwrap_or_default();
+    let stored_count = impressions.len();
     let mut usage = BrowserUsage::default();
-    for item in reported_items {
-        if items.iter().all(|known| known.item_id != item.item_id) {
-            usage += BrowserUsage::for_event(&list.with_item(&item)).unwrap_or_default();
-            items.push(item);
+    for seen in reported {
+        if impressions.iter().all(|known| known.item_id != seen.item_id) {
+            usage += BrowserUsage::for_event(&list.with_impression(&seen)).unwrap_or_default();
+            impressions.push(seen);
         }
     }
-    if items.len() > MAX_PACKED_ITEMS {
+    if impressions.len() > MAX_PACKED_ITEMS {
         let message = format!(
             "the list would have more than {MAX_PACKED_ITEMS} items in as many positions; send each item's position"
         );
-        return rejection(Error::invalid("positions", message));
+        return rejection("positions", message);
     }
-    let Some(record) = list.encode_with_items(&items[stored_count..]) else {
-        return Ok(ReportOutcome::Unchanged(EventOutcome::Duplicate));
+    let Some(record) = list.with_impressions(impressions[stored_count..].to_vec()) else {
+        return ReportOutcome::Unchanged(EventOutcome::Duplicate);
     };
-    put_items(tx, key, list, &items);
-    Ok(ReportOutcome::Added { record, usage })
-}
-
-fn put_items<'a>(tx: &mut Transaction<'_>, key: Vec<u8>, list: &EventRecord<'a>, items: &[PackedItem<'a>]) {
-    match list.encode_with_items(items) {
-        Some(record) => tx.put(key, record),
-        None => tx.delete(key),
-    }
+    let whole_list = list.with_impressions(impressions);
+    slot.set(whole_list);
+    ReportOutcome::Added { record: Box::new(record), usage }
 }
 
 /// Where one event is stored.
 pub(crate) struct EventLocation {
-    key: Vec<u8>,
-    /// The event's item, if the record is packed.
-    packed_item_id: Option<String>,
+    pub(crate) record_id: String,
+    /// The event's item, if the record is that of a list.
+    listed_item_id: Option<String>,
 }
 
 impl EventLocation {
-    /// Locates an event of the `record` at `key`.
-    pub(crate) fn new(key: &[u8], record: &EventRecord<'_>, event: &EventRecord<'_>) -> EventLocation {
-        EventLocation { key: key.to_vec(), packed_item_id: record.is_packed().then(|| event.item_id.to_owned()) }
+    /// Locates one of the events of `record`.
+    pub(crate) fn new(record: &EventRecord<'_>, event: &EventRecord<'_>) -> EventLocation {
+        let listed_item_id = record.is_list().then(|| event.item_id.to_owned());
+        EventLocation { record_id: record.event_id.to_owned(), listed_item_id }
     }
+}
 
-    /// Returns the key of the event's record.
-    pub(crate) fn into_key(self) -> Vec<u8> {
-        self.key
+/// Deletes events, and keeps the other impressions of their lists.
+pub(crate) fn delete_located(tx: &mut Transaction<'_>, events: &UserEvents, locations: &[EventLocation]) -> Result<()> {
+    let ids = locations.iter().map(|location| location.record_id.as_str()).collect();
+    let loaded = events.load(tx, ids, Placement::Single)?;
+    let mut editor = loaded.edit()?;
+    for location in locations {
+        let slot = editor.slot(&location.record_id)?;
+        let remainder = slot.get().zip(location.listed_item_id.as_deref()).and_then(|(list, item_id)| {
+            let mut impressions = list.impressions();
+            impressions.retain(|seen| seen.item_id != item_id);
+            list.with_impressions(impressions)
+        });
+        slot.set(remainder);
     }
-
-    /// Deletes the event, and keeps the others of its record.
-    pub(crate) fn delete(self, tx: &mut Transaction<'_>) -> Result<()> {
-        let Some(item_id) = self.packed_item_id else {
-            tx.delete(self.key);
-            return Ok(());
-        };
-        let Some(bytes) = tx.get(&self.key)? else { return Ok(()) };
-        let list: EventRecord<'_> = decode("event", &bytes)?;
-        let mut items = list.items()?;
-        items.retain(|item| item.item_id != item_id);
-        put_items(tx, self.key, &list, &items);
-        Ok(())
-    }
+    editor.commit(tx)
 }

@@ -6,24 +6,23 @@
 //! person is at most one step away from the account.
 
 use crate::ApplyEffects;
+use crate::events::Placement;
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{
-    BrowserUsage, EventRecord, EventSequence, MergeTarget, MergedVisitor, UserRecord, decode, encode,
-};
+use crate::layout::record::{BrowserUsage, MergeTarget, MergedVisitor, UserRecord, decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::impressions::{ReportOutcome, add_impressions};
-use crate::users::order_lines::find_time;
 use crate::users::state_machine::UserShard;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::Result;
 use docent_types::event::{Event, EventOutcome};
+use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::experiment::Enrollment;
 use docent_types::limits::{
     MAX_ATTRIBUTES, MAX_BLOCKS, MAX_MERGED_VISITORS, MAX_PENDING_MERGES, MAX_TOTAL_ATTRIBUTE_BYTES,
 };
 use docent_types::merge::{CopyProgress, MergeActivity, MergeLink, MergeState, MergeStep, VisitorState};
 use docent_types::opt_out_periods::OptOutPeriods;
-use docent_types::order_line::ORDERED_MS_KEY;
+use docent_types::packed_impressions::packed_record_id;
 use docent_types::user::{Consent, User};
 use docent_types::{Error, ErrorKind, EventId, UserId};
 
@@ -274,12 +273,16 @@ impl UserShard {
         }
 
         let erasures = self.erasures(tx, &link.account)?;
-        let event_prefix = self.key(RecordKind::Event, &link.account);
-        for (offset, event) in (0u32..).zip(events) {
-            let packed_id = docent_types::packed_impressions::packed_record_id(event.event_id.as_str());
-            let record_id = packed_id.unwrap_or(event.event_id.as_str());
-            let record = EventRecord::from_event(event, EventSequence { log_index, offset });
-            let happened_ms = find_time(&record.context, ORDERED_MS_KEY).unwrap_or(event.timestamp_ms);
+        let record_ids = Vec::from_iter(
+            events.iter().map(|event| event.event_id.as_str()).map(|id| packed_record_id(id).unwrap_or(id)),
+        );
+        let stored = self.events(&link.account);
+        let loaded = stored.load(tx, record_ids.clone(), Placement::Bulk)?;
+        let mut editor = loaded.edit()?;
+        for (offset, (event, record_id)) in (0u32..).zip(events.iter().zip(record_ids)) {
+            let record =
+                EventRecord { event_id: record_id, ..event.into() }.sequenced_at(EventSequence { log_index, offset });
+            let happened_ms = record.ordered_ms().unwrap_or(event.timestamp_ms);
             if !merged_visitor.keeps_events
                 || account.opt_out_periods.includes(happened_ms)
                 || erasures.covers(record_id, event.timestamp_ms)
@@ -287,9 +290,9 @@ impl UserShard {
                 merged_visitor.progress.counts.not_collected += 1;
                 continue;
             }
-            let event_key = key::event_from_text(&event_prefix, record_id);
-            if packed_id.is_some() {
-                match add_impressions(tx, event_key, &record, &|_| false)? {
+            let slot = editor.slot(record_id)?;
+            if packed_record_id(record_id).is_some() {
+                match add_impressions(slot, &record, record.impressions()) {
                     ReportOutcome::Added { usage, .. } => account.browser_usage += usage,
                     ReportOutcome::Unchanged(EventOutcome::Duplicate) => {}
                     ReportOutcome::Unchanged(_) => {
@@ -298,11 +301,14 @@ impl UserShard {
                     }
                 }
             } else {
-                tx.put_if_absent(event_key, true, || record.encode())?;
                 account.browser_usage += BrowserUsage::for_event(&record).unwrap_or_default();
+                if slot.get().is_none() {
+                    slot.set(Some(record));
+                }
             }
             merged_visitor.progress.counts.events += 1;
         }
+        editor.commit(tx)?;
         merged_visitor.progress.is_complete = next.is_none();
         merged_visitor.progress.after = next;
 

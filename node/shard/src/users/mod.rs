@@ -2,15 +2,19 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `state_machine` | `apply`: profiles, consent, blocks and deduplicated events |
+//! | `state_machine` | `apply`: the checks that all commands pass, and the choice of a command's module |
+//! | `append_command`, `legacy` | the events of an append with their rules, in today's format and in format 35 |
+//! | `append` | storing events, and keeping or replacing those with the same id |
+//! | [`folding`] | moving single events into blocks |
+//! | `profile_writes` | writes of attributes and blocked items |
 //! | `profiles` | reads of a user's record and blocks |
 //! | `opt_outs` | changes of consent, and the periods in which nothing is collected |
 //! | `import` | partial updates of users by imports |
 //! | [`vectors`] | the vectors that were imported for users |
 //! | `conditional_writes` | writes that need an expected revision, or must not be late |
-//! | [`order_lines`] | the replacement and removal of the event of an order line |
+//! | `order_lines` | the replacement and removal of the event of an order line |
 //! | [`order_owners`] | the directory of orders, and the reads that confirm its hints |
-//! | `impressions` | additions to the packed impressions of a list, and removals from them |
+//! | `impressions` | additions to the impressions of a list, and removals from them |
 //! | [`early_refunds`] | refunds that arrive before their order |
 //! | `event_deletion` | the deletion of chosen events, and the marks that reject their repetitions |
 //! | [`event_expiry`] | the deletion of events at the end of their retention period |
@@ -26,6 +30,8 @@
 //! | `listed_blocks` | the blocks in that list |
 //! | `restored_records` | the records of a backup |
 
+mod append;
+mod append_command;
 pub mod browser_quota;
 mod conditional_writes;
 pub mod early_refunds;
@@ -34,14 +40,17 @@ pub mod erasure;
 pub mod erasure_list;
 mod event_deletion;
 pub mod event_expiry;
+pub mod folding;
 mod forwarded_writes;
 mod import;
 mod impressions;
+mod legacy;
 mod listed_blocks;
 pub mod merge;
 mod opt_outs;
-pub mod order_lines;
+mod order_lines;
 pub mod order_owners;
+mod profile_writes;
 mod profiles;
 pub mod purge;
 pub mod recommendation_store;

@@ -1,15 +1,12 @@
 //! Changes a user's consent, records the periods of their opt-outs of collection, and tells which events lie in one.
 
-use crate::layout::event_view::EventView;
-use crate::layout::key::RecordKind;
-use crate::layout::record::{EventRecord, UserRecord, decode};
+use crate::layout::record::UserRecord;
 use crate::state::view::StateView;
-use crate::users::order_lines::source_time_ms;
+use crate::users::append_command::{AppendedEvent, Dating};
 use crate::users::state_machine::UserShard;
 use docent_types::opt_out_periods::OptOutPeriods;
 use docent_types::user::Consent;
 use docent_types::{Result, UserId};
-use std::ops::ControlFlow;
 
 impl UserRecord {
     /// Adds the opt-outs of another record of the same person, such as a visitor's or an imported one, and lifts none.
@@ -25,15 +22,15 @@ impl UserRecord {
 
     /// Returns true if the user has opted out of collection, or had when the event happened. An order line counts at the
     /// time of its order.
-    pub(crate) fn refuses_event(&self, event: &EventView<'_>, received_ms: Option<i64>) -> bool {
+    pub(crate) fn refuses_event(&self, event: &AppendedEvent<'_>) -> bool {
         if !self.consent.collect {
             return true;
         }
         // An event that its gateway has dated happens now, even if the opt-in had a clock that is ahead of that one.
-        if self.opt_out_periods.is_empty() || received_ms == Some(event.timestamp_ms) {
+        if self.opt_out_periods.is_empty() || event.dating == Dating::Arrival {
             return false;
         }
-        self.opt_out_periods.may_include(source_time_ms(&event.context, event.timestamp_ms))
+        self.opt_out_periods.may_include(event.record.source_time_ms())
     }
 }
 
@@ -67,12 +64,11 @@ impl UserShard {
     /// that was collected before, or 0 if there is none.
     fn earliest_opt_out_start_ms(&self, view: &dyn StateView, user_id: &UserId, until_ms: i64) -> Result<i64> {
         let mut start_ms = 0;
-        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
-            let event: EventRecord<'_> = decode("event", value)?;
+        self.events(user_id).for_each(view, |event| {
             if event.timestamp_ms < until_ms {
                 start_ms = start_ms.max(event.timestamp_ms + 1);
             }
-            Ok(ControlFlow::Continue(()))
+            Ok(())
         })?;
         Ok(start_ms)
     }

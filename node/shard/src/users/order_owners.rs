@@ -3,23 +3,22 @@
 //! The key of a hint ends with `[order key u64 BE][holder's slot u16 BE][holder's hash u64 BE]`.
 
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{EventRecord, check_stored_id, corruption_error, decode, decode_event_id, encode};
+use crate::layout::record::{check_stored_id, corruption_error, decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::merge::conflict;
-use crate::users::order_lines::find_entry;
 use crate::users::state_machine::UserShard;
 use docent_placement::SlotHasher;
 use docent_types::codec::encoded_len;
 use docent_types::command::UserOutcome;
 use docent_types::event::Event;
+use docent_types::event_record::EventRecord;
 use docent_types::experiment::DEFAULT_REFUND_TYPES;
 use docent_types::limits::MAX_IMPORTED_ERASURE_KEYS;
-use docent_types::order_line::ORDERED_MS_KEY;
 use docent_types::order_owner::{
     HeldOrder, MAX_MATCHES, NamedOrder, OrderHint, OrderHolder, OrderKey, OrderLocation, OrderRead, REPORT_WINDOW_S,
     StoredOrder,
 };
-use docent_types::{EventId, Result, Slot, UserId};
+use docent_types::{Result, Slot, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
@@ -120,13 +119,8 @@ fn find_hints(view: &dyn StateView, searched: OrderKey, distance_s: u64) -> Resu
     Ok(hints)
 }
 
-fn named_order<'a>(event: &EventRecord<'a>) -> Option<NamedOrder<'a>> {
-    let context = |key: &str| find_entry(&event.context, key);
-    NamedOrder::read(event.event_type, event.timestamp_ms, event.session_id, context)
-}
-
-/// Called with the id, the record and the order of an event.
-type OrderEventVisitor<'v> = &'v mut dyn FnMut(&str, EventRecord<'_>, NamedOrder<'_>) -> Result<()>;
+/// Called with the record and the order of an event.
+type OrderEventVisitor<'v> = &'v mut dyn FnMut(&EventRecord<'_>, NamedOrder<'_>) -> Result<()>;
 
 /// The events of one order, up to [`MAX_READ_BYTES`].
 #[derive(Default)]
@@ -136,9 +130,9 @@ struct BoundedEvents {
 }
 
 impl BoundedEvents {
-    fn push(&mut self, user_id: &UserId, event_id: &str, record: EventRecord<'_>) -> Result<()> {
+    fn push(&mut self, user_id: &UserId, record: &EventRecord<'_>) -> Result<()> {
         if self.size_bytes < MAX_READ_BYTES {
-            let event = record.into_event(user_id.clone(), check_stored_id(EventId::new(event_id))?)?;
+            let event = record.to_event(user_id.clone())?;
             self.size_bytes += encoded_len(&event);
             self.events.push(event);
         }
@@ -212,22 +206,22 @@ impl UserShard {
     ) -> Result<BTreeMap<OrderKey, BoundedEvents>> {
         let mut orders: BTreeMap<OrderKey, BoundedEvents> = BTreeMap::new();
         let mut keys_by_line: BTreeMap<(String, String), OrderKey> = BTreeMap::new();
-        self.for_each_order_event(view, user_id, &mut |event_id, event, order| {
+        self.for_each_order_event(view, user_id, &mut |event, order| {
             let order_key = self.hasher.order_key(order);
             if reads.binary_search_by_key(&order_key, |read| read.key).is_err() {
                 return Ok(());
             }
             keys_by_line.insert((order.name.to_owned(), event.item_id.to_owned()), order_key);
-            orders.entry(order_key).or_default().push(user_id, event_id, event)
+            orders.entry(order_key).or_default().push(user_id, event)
         })?;
         // A refund that is an event of its own has another time, and so another key. It must move with its purchase.
-        self.for_each_order_event(view, user_id, &mut |event_id, event, order| {
+        self.for_each_order_event(view, user_id, &mut |event, order| {
             if DEFAULT_REFUND_TYPES.contains(&event.event_type)
-                && find_entry(&event.context, ORDERED_MS_KEY).is_none()
+                && event.ordered_ms().is_none()
                 && let Some(&order_key) = keys_by_line.get(&(order.name.to_owned(), event.item_id.to_owned()))
                 && order_key != self.hasher.order_key(order)
             {
-                orders.entry(order_key).or_default().push(user_id, event_id, event)?;
+                orders.entry(order_key).or_default().push(user_id, event)?;
             }
             Ok(())
         })?;
@@ -235,13 +229,6 @@ impl UserShard {
     }
 
     fn for_each_order_event(&self, view: &dyn StateView, user_id: &UserId, visit: OrderEventVisitor<'_>) -> Result<()> {
-        let prefix = self.key(RecordKind::Event, user_id);
-        view.scan_prefix(&prefix, &mut |event_key, value| {
-            let event: EventRecord<'_> = decode("event", value)?;
-            if let Some(order) = named_order(&event) {
-                visit(decode_event_id(&event_key[prefix.len()..])?, event, order)?;
-            }
-            Ok(ControlFlow::Continue(()))
-        })
+        self.events(user_id).for_each(view, |event| NamedOrder::read(event).map_or(Ok(()), |order| visit(event, order)))
     }
 }

@@ -1,30 +1,21 @@
 //! Reads a user's record, profile and blocks.
 
 use crate::layout::key::RecordKind;
-use crate::layout::record::{EventRecord, UserRecord, check_stored_id, decode};
+use crate::layout::record::{UserRecord, check_stored_id, decode};
 use crate::state::view::StateView;
 use crate::users::state_machine::UserShard;
 use docent_types::user::{Consent, User};
 use docent_types::{ItemId, Result, UserId};
-use std::ops::ControlFlow;
 
 impl UserShard {
     /// Returns a user as the API shows it, or `None` if nothing is stored. Scans the user's events to count them.
     pub fn user(&self, view: &dyn StateView, user_id: &UserId) -> Result<Option<User>> {
         let Some(user) = self.profile(view, user_id)? else { return Ok(None) };
-        let mut events = 0;
-        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, value| {
-            decode::<EventRecord<'_>>("event", value)?.for_each_event(|_| {
-                events += 1;
-                Ok(())
-            })?;
-            Ok(ControlFlow::Continue(()))
-        })?;
-        Ok(Some(User { events, ..user }))
+        Ok(Some(User { events: self.events(user_id).count(view)?, ..user }))
     }
 
     /// Returns a user without scanning their events. The `events` count is left at zero.
-    pub(crate) fn profile(&self, view: &dyn StateView, user_id: &UserId) -> Result<Option<User>> {
+    pub fn profile(&self, view: &dyn StateView, user_id: &UserId) -> Result<Option<User>> {
         let Some(record) = self.user_record(view, user_id)? else { return Ok(None) };
         Ok(Some(User {
             user_id: user_id.clone(),
@@ -56,16 +47,6 @@ impl UserShard {
     /// Returns the consent of an unknown user, which has the opt-outs from before their erasure, if there was one.
     pub fn consent_after_erasure(&self, view: &dyn StateView, user_id: &UserId) -> Result<Consent> {
         Ok(self.erasures(view, user_id)?.initial_record().consent)
-    }
-
-    /// Returns true if at least one event of the user is stored.
-    pub fn has_events(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
-        let mut has_events = false;
-        view.scan_prefix(&self.key(RecordKind::Event, user_id), &mut |_, _| {
-            has_events = true;
-            Ok(ControlFlow::Break(()))
-        })?;
-        Ok(has_events)
     }
 
     /// Returns a user's record, or `None` if the user is unknown.

@@ -1,14 +1,14 @@
 //! A user shard's part of purges: the number of the latest purge, whether the next one has anything to
 //! remove, the receipts of erasures, and the events that a leader keeps out of the log.
 
-use crate::layout::event_view::{AppendView, UserCommandView};
-use crate::layout::key::{self, RecordKind};
+use crate::layout::key;
 use crate::layout::record::{UserRecord, decode, encode};
 use crate::state::view::{StateView, Transaction};
+use crate::users::append_command::{AppendedEvent, with_appended_events};
 use crate::users::enrollments::FULL_CONSENT;
 use crate::users::erasure::UserErasures;
-use crate::users::order_lines::source_time_ms;
 use crate::users::state_machine::UserShard;
+use docent_types::append::AppendPolicy;
 use docent_types::codec::FieldSince35;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::EventOutcome;
@@ -71,14 +71,18 @@ pub(crate) fn store_receipt(tx: &mut Transaction<'_>, id: ReceiptId, erased_ms: 
 
 /// Returns true if the command may delete or replace data. Only the commands that certainly do not are listed, so that
 /// a new kind of command is purged by default.
-pub fn may_remove_data(command: &UserCommandView<'_>) -> bool {
-    let UserCommandView::Owned(command) = command else { return false };
+pub fn may_remove_data(command: &UserCommand) -> bool {
+    // Such an append records by itself whether it has replaced anything.
+    if matches!(command.innermost(), UserCommand::AppendEvents { .. }) {
+        return false;
+    }
     if let UserCommand::ExpireEvents { events, empty_users, .. } = command {
         return !events.is_empty() || !empty_users.is_empty();
     }
     !matches!(
         command,
         UserCommand::Append { .. }
+            | UserCommand::FoldEvents(_)
             | UserCommand::Digest
             | UserCommand::MarkPurge { .. }
             | UserCommand::StoreReceipt { .. }
@@ -100,6 +104,7 @@ pub fn record_removal(tx: &mut Transaction<'_>, may_remove_data: bool, outcome: 
     let is_purge_needed = match outcome {
         UserOutcome::NotServing => false,
         // A rejected event is in the log although it is not in the state.
+        UserOutcome::Superseded | UserOutcome::LinksEnded(_) => true,
         UserOutcome::Events(outcomes) if !may_remove_data => {
             outcomes.iter().any(|outcome| !matches!(outcome, EventOutcome::Accepted | EventOutcome::Duplicate))
         }
@@ -116,9 +121,8 @@ pub fn record_removal(tx: &mut Transaction<'_>, may_remove_data: bool, outcome: 
 
 /// Returns true if the command may remove data, but only for its age. Nobody has asked for that, so not every purge
 /// rewrites the store for it.
-pub fn only_expires_data(command: &UserCommandView<'_>) -> bool {
-    let UserCommandView::Owned(owned) = command else { return false };
-    match owned {
+pub fn only_expires_data(command: &UserCommand) -> bool {
+    match command {
         UserCommand::KeepResults { command, .. } => matches!(**command, UserCommand::ExpireEvents { .. }),
         UserCommand::ExpireEvents { .. } => may_remove_data(command),
         UserCommand::StoreRecommendations { .. }
@@ -161,8 +165,8 @@ pub(crate) fn outcome_without_ids(outcome: &UserOutcome) -> Option<UserOutcome> 
 struct UserRestrictions {
     erasures: UserErasures,
     record: UserRecord,
-    /// The prefix of the user's events, if the user has opted out of collection, now or earlier.
-    opted_out_prefix: Option<Vec<u8>>,
+    /// Whether the user has opted out of collection, now or earlier.
+    has_opted_out: bool,
 }
 
 impl UserShard {
@@ -185,32 +189,46 @@ impl UserShard {
     pub fn rejected_events(
         &self,
         view: &dyn StateView,
-        append: &AppendView<'_>,
+        command: &UserCommand,
     ) -> Result<BTreeMap<usize, EventOutcome>> {
-        let mut rejected = BTreeMap::new();
         // A shard that has only ever accepted events has no erasures and no opt-outs.
         if read_purge_record(view)?.needed == 0 {
+            return Ok(BTreeMap::new());
+        }
+        let rejected = with_appended_events(command.innermost(), |events, policy| self.reject(view, &events, policy))?;
+        Ok(rejected.unwrap_or_default())
+    }
+
+    fn reject(
+        &self,
+        view: &dyn StateView,
+        events: &[AppendedEvent<'_>],
+        policy: AppendPolicy,
+    ) -> Result<BTreeMap<usize, EventOutcome>> {
+        let mut rejected = BTreeMap::new();
+        // An export has its own rules about consent, and its events were no rows.
+        if policy == AppendPolicy::FromExport {
             return Ok(rejected);
         }
-
-        let mut users: BTreeMap<&str, UserRestrictions> = BTreeMap::new();
-        for (index, event) in append.events.iter().enumerate() {
+        let mut users: BTreeMap<&UserId, UserRestrictions> = BTreeMap::new();
+        for (index, event) in events.iter().enumerate() {
             let user = match users.entry(event.user_id) {
                 Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => entry.insert(self.restrictions(view, &UserId::new(event.user_id)?)?),
+                Entry::Vacant(entry) => entry.insert(self.restrictions(view, event.user_id)?),
             };
-            // Unlike the state machine, the leader may reject undated rows in the commands of 0.2.0 too.
-            if user.erasures.covers(event.event_id, source_time_ms(&event.context, event.timestamp_ms))
-                || self.repeats_deleted_event(&user.record.deleted_events, event, append.received_ms)
-                || self.repeats_deleted_row(view, &user.record, event, append.received_ms)?
+            let record = &event.record;
+            let is_stored = || self.events(event.user_id).contains(view, record.event_id);
+            // Unlike the state machine, the leader may reject an undated row in any command.
+            if user.erasures.covers(record.event_id, record.source_time_ms())
+                || self.repeats_deleted_event(&user.record.deleted_events, record, event.dating)
+                || (self.matches_deleted_row(&user.record, event) && !is_stored()?)
             {
                 rejected.insert(index, EventOutcome::Erased);
-            } else if let Some(prefix) = &user.opted_out_prefix
-                && user.record.refuses_event(event, append.received_ms)
+            } else if user.has_opted_out
+                && user.record.refuses_event(event)
                 // An event that was stored before the opt-out is a duplicate, which the state machine reports.
-                // Packed impressions may have new items under a stored id.
-                && (packed_record_id(event.event_id).is_some()
-                    || !view.contains(&key::event_from_text(prefix, event.event_id))?)
+                // A list may have new impressions under a stored id.
+                && (packed_record_id(record.event_id).is_some() || !is_stored()?)
             {
                 rejected.insert(index, EventOutcome::NotCollected);
             }
@@ -227,8 +245,7 @@ impl UserShard {
         let user: UserRecord = stored.unwrap_or_else(|| erasures.initial_record());
         // The consent of an alias is that of its account, which another shard knows.
         let has_opted_out = (!user.consent.collect || !user.opt_out_periods.is_empty()) && user.merge_target.is_none();
-        let opted_out_prefix = has_opted_out.then(|| self.key(RecordKind::Event, user_id));
-        Ok(UserRestrictions { erasures, record: user, opted_out_prefix })
+        Ok(UserRestrictions { erasures, record: user, has_opted_out })
     }
 }
 
@@ -239,7 +256,7 @@ mod tests {
     use docent_placement::SlotHasher;
     use docent_types::event::Event;
     use docent_types::experiment::{Enrollment, ExperimentId};
-    use docent_types::order_line::{ORDERED_MS_KEY, REVISION_KEY};
+    use docent_types::legacy::reserved_keys::{ORDERED_MS_KEY, REVISION_KEY};
     use docent_types::user::Consent;
     use docent_types::{EventId, ItemId};
 
@@ -248,7 +265,6 @@ mod tests {
     }
 
     fn apply(tx: &mut Transaction<'_>, command: UserCommand) -> UserOutcome {
-        let command = UserCommandView::from(command);
         let may_remove = may_remove_data(&command);
         let is_expiry = only_expires_data(&command);
         let (outcome, _) = shard().apply(tx, 1, command).unwrap();
@@ -273,11 +289,13 @@ mod tests {
             position: None,
             context: BTreeMap::new(),
             import: None,
+            origin: Default::default(),
+            kind: Default::default(),
         }
     }
 
     fn append(events: Vec<Event>) -> UserCommand {
-        UserCommand::Append { events, received_ms: 0 }
+        UserCommand::append(&events, AppendPolicy::Keep)
     }
 
     fn erase(user: &str) -> UserCommand {
@@ -316,15 +334,16 @@ mod tests {
         apply(&mut tx, UserCommand::SetConsent { user_id, consent, changed_ms: None });
 
         let events = vec![event("ann", "1"), event("ben", "1"), event("ben", "2"), event("eve", "1")];
-        let rejected = shard().rejected_events(&tx, &AppendView::new(&events)).unwrap();
+        let rejected = shard().rejected_events(&tx, &append(events.clone())).unwrap();
         assert_eq!(rejected, [(0, EventOutcome::Erased), (2, EventOutcome::NotCollected)].into());
         let outcomes =
             [EventOutcome::Erased, EventOutcome::Duplicate, EventOutcome::NotCollected, EventOutcome::Accepted];
         assert_eq!(apply(&mut tx, append(events)), UserOutcome::Events(outcomes.into()));
 
         let context = [(REVISION_KEY.to_owned(), String::new()), (ORDERED_MS_KEY.to_owned(), "5".to_owned())].into();
-        let cancelled_later = [Event { timestamp_ms: 20, context, ..event("ann", "2") }];
-        assert_eq!(shard().rejected_events(&tx, &AppendView::new(&cancelled_later)).unwrap().len(), 1);
+        let mut cancelled_later = Event { timestamp_ms: 20, context, ..event("ann", "2") };
+        cancelled_later.read_reserved_keys();
+        assert_eq!(shard().rejected_events(&tx, &append(vec![cancelled_later])).unwrap().len(), 1);
     }
 
     #[test]

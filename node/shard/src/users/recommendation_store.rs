@@ -3,9 +3,10 @@
 //! No write here reports its user as changed, so cached histories and queries stay valid.
 
 use crate::layout::key::{self, RecordKind};
-use crate::layout::record::{self, EventRecord, check_stored_id, decode, encode};
+use crate::layout::record::{check_stored_id, decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::state_machine::UserShard;
+use docent_types::event_record::EventRecord;
 use docent_types::limits::MAX_STORED_RECOMMENDATIONS;
 use docent_types::recommendation_store::{AttributedEvent, RecommendationWithEvents, StoredRecommendation};
 use docent_types::{EventId, Result, Slot, SlotRange, UserId};
@@ -155,31 +156,27 @@ impl UserRecommendationStore<'_> {
     }
 
     /// Visits each of the user's events that refers to an item of one of `recommendations`. The visitor receives
-    /// `(recommendation index, item index)`, the event id and the event.
+    /// `(recommendation index, item index)` and the event.
     pub(crate) fn join_events(
         &self,
         view: &dyn StateView,
         recommendations: &[StoredRecommendation],
-        mut visit: impl FnMut((usize, usize), &str, &EventRecord<'_>) -> Result<()>,
+        mut visit: impl FnMut((usize, usize), &EventRecord<'_>) -> Result<()>,
     ) -> Result<()> {
         if recommendations.is_empty() {
             return Ok(());
         }
         let index_by_id: BTreeMap<&str, usize> =
             recommendations.iter().map(|recommendation| &*recommendation.recommendation_id).zip(0..).collect();
-        let prefix = self.key(RecordKind::Event);
-        view.scan_prefix(&prefix, &mut |key, value| {
-            let stored: EventRecord<'_> = decode("event", value)?;
-            if let Some(&index) = stored.recommendation_id.and_then(|id| index_by_id.get(id)) {
-                let items = &recommendations[index].items;
-                stored.for_each_event_by_id(record::decode_event_id(&key[prefix.len()..])?, |event_id, event| {
-                    match items.iter().position(|item| item.item_id.as_str() == event.item_id) {
-                        Some(item_index) => visit((index, item_index), event_id, event),
-                        None => Ok(()),
-                    }
-                })?;
-            }
-            Ok(ControlFlow::Continue(()))
+        self.shard.events(self.user_id).for_each(view, |stored| {
+            let Some(&index) = stored.recommendation_id.and_then(|id| index_by_id.get(id)) else { return Ok(()) };
+            let items = &recommendations[index].items;
+            stored.for_each_event_by_id(|event| {
+                match items.iter().position(|item| item.item_id.as_str() == event.item_id) {
+                    Some(item_index) => visit((index, item_index), event),
+                    None => Ok(()),
+                }
+            })
         })
     }
 
@@ -197,10 +194,10 @@ impl UserRecommendationStore<'_> {
         // Indexed by recommendation and then by item.
         let mut attributed: Vec<Vec<Vec<AttributedEvent>>> =
             recommendations.iter().map(|recommendation| vec![Vec::new(); recommendation.items.len()]).collect();
-        self.join_events(view, &recommendations, |(index, item_index), event_id, event| {
+        self.join_events(view, &recommendations, |(index, item_index), event| {
             let item_events = &mut attributed[index][item_index];
             item_events.push(AttributedEvent {
-                event_id: check_stored_id(EventId::new(event_id))?,
+                event_id: check_stored_id(EventId::new(event.event_id))?,
                 event_type: event.event_type.to_owned(),
                 value: event.value,
                 timestamp_ms: event.timestamp_ms,

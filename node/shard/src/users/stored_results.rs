@@ -114,14 +114,14 @@ impl UserShard {
     ) -> Result<(UserOutcome, ApplyEffects)> {
         let mut pending = Vec::new();
         for contribution in contributions {
-            let event_key = key::event(&self.key(RecordKind::Event, &contribution.user_id), &contribution.event_id);
-            if tx.contains(&event_key)? {
-                pending.push((event_key, contribution));
+            let events = self.events(&contribution.user_id);
+            if events.contains(tx, contribution.event_id.as_str())? {
+                pending.push((events, contribution));
             }
         }
         let applied = self.apply(tx, log_index, command)?;
-        for (event_key, contribution) in pending {
-            if !tx.contains(&event_key)? {
+        for (events, contribution) in pending {
+            if !events.contains(tx, contribution.event_id.as_str())? {
                 for (key, counts) in contribution.counts {
                     add_counts(tx, slot, &key, counts)?;
                 }

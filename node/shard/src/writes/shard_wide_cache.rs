@@ -1,13 +1,14 @@
 //! Keeps in memory the shard-wide records that nearly every command reads.
 //!
-//! They would be three of the five reads with which a replica applies a single event. Two of them do not exist in most
+//! They would be most of the reads with which a replica applies a single event. Two of them do not exist in most
 //! shards, so the store would search all of its levels for them.
 
 use crate::layout::key;
 use crate::state::view::{OverlayView, StateView, WriteBatch};
 use docent_types::{Keyspace, Result};
 
-/// A copy of a shard's split record, lineage, purge record and count of events, none of which holds personal data.
+/// A copy of a shard's split record, lineage, purge record, count of events and state of folding. None of these holds
+/// personal data.
 ///
 /// It stays valid only if every batch that is committed to the shard is also passed to [`Self::record_writes`].
 #[derive(Debug)]
@@ -24,7 +25,7 @@ impl ShardWideCache {
     pub fn load(view: &dyn StateView, keyspace: Keyspace) -> Result<ShardWideCache> {
         let mut keys = vec![key::split_record(keyspace), key::lineage(keyspace)];
         if keyspace == Keyspace::Users {
-            keys.extend([key::purge_record(), key::ingest_count()]);
+            keys.extend([key::purge_record(), key::ingest_count(), key::fold_state()]);
         }
         let mut records = WriteBatch::default();
         for key in keys {

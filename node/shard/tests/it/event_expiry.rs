@@ -1,7 +1,6 @@
 //! Tests what an expiry finds and deletes.
 
 use docent_placement::SlotHasher;
-use docent_shard::layout::event_view::UserCommandView;
 use docent_shard::layout::key::RecordKind;
 use docent_shard::layout::record::{UserRecord, encode};
 use docent_shard::users::event_expiry::{ExpiredEvents, ExpiryCursor, ExpiryScan, MAX_DELETIONS, read_expiry_progress};
@@ -39,6 +38,8 @@ fn event(id: &str, event_type: &str, timestamp_ms: i64) -> Event {
         position: None,
         context: Default::default(),
         import: None,
+        origin: Default::default(),
+        kind: Default::default(),
     }
 }
 
@@ -118,9 +119,9 @@ fn an_event_that_took_the_id_of_an_expired_one_stays() {
 
 #[test]
 fn only_a_step_that_names_events_needs_a_purge() {
-    assert!(!purge::may_remove_data(&UserCommandView::from(expire(Vec::new()))));
+    assert!(!purge::may_remove_data(&expire(Vec::new())));
     let events = vec![(ann(), vec![EventId::new("1").unwrap()])];
-    assert!(purge::may_remove_data(&UserCommandView::from(expire(events))));
+    assert!(purge::may_remove_data(&expire(events)));
 }
 
 #[test]

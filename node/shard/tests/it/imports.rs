@@ -41,7 +41,13 @@ impl OneItem {
     }
 
     fn import_updates(&mut self, import: u32, options: UpdateOptions, updates: Vec<ItemUpdate>) -> UpdateOutcome {
-        let command = ItemCommand::ImportUpdates { updates, options, import: Some(import), tracks_listing: true };
+        let command = ItemCommand::ImportUpdates {
+            updates,
+            options,
+            import: Some(import),
+            tracks_listing: true,
+            indexes_slots: true,
+        };
         match self.apply(command) {
             ItemOutcome::Updated(outcome) => outcome,
             other => panic!("{other:?}"),
@@ -266,4 +272,40 @@ fn small_updates_of_a_large_item_do_not_block_the_shard() {
     shard.import(1, MERGE, &[&large]);
     let stop = shard.import(2, MERGE, &["stock=1"; 1_000]).rejected.remove(0);
     assert!(stop.index < 50 && stop.error.kind == docent_types::ErrorKind::Overloaded, "{stop:?}");
+}
+
+#[test]
+fn an_undo_skips_the_indexed_slots_of_other_imports_and_finds_what_was_imported_before_the_index() {
+    let item_id = |number: u8| docent_types::ItemId::new(format!("item-{number}")).unwrap();
+    let mut shard = OneItem::default();
+    let mut import = |import: u32, numbers: std::ops::Range<u8>, text: &str, indexes_slots: bool| {
+        let update = |number| ItemUpdate { item_id: item_id(number), change: change(text), take_down: false };
+        let updates = numbers.map(update).collect();
+        let import = Some(import);
+        shard.apply(ItemCommand::ImportUpdates {
+            updates,
+            options: MERGE,
+            import,
+            tracks_listing: true,
+            indexes_slots,
+        });
+    };
+    import(1, 0..20, "a=1", false);
+    import(2, 10..30, "b=1", true);
+    // This one only confirms values, and comes from a gateway that has not seen the finalization yet.
+    import(3, 25..30, "b=1", false);
+    import(4, 12..13, "c=1", true);
+
+    // An undo that read the slot of item 11 would fail on this record.
+    let slot = crate::support::hasher().slot(item_id(11).as_str());
+    let mut damage = docent_shard::WriteBatch::default();
+    let kind = docent_shard::layout::key::RecordKind::ImportUndo;
+    damage.put(docent_shard::layout::key::item(slot, kind, &item_id(11)), vec![0].into());
+    let mut damaged = OneItem(shard.0.clone());
+    damaged.0.commit(damage);
+    assert_eq!(damaged.undo(4), [1, 0, 0, 0]);
+
+    assert_eq!(shard.undo(3), [0; 4]);
+    assert_eq!(shard.undo(2), [10, 10, 0, 0]);
+    assert_eq!(shard.undo(1).iter().sum::<u64>(), 20);
 }

@@ -2,35 +2,34 @@
 
 use crate::support::{Applied, apply_users, event, user_id, user_shard};
 use docent_shard::InMemoryView;
-use docent_shard::layout::record::{EventRecord, decode};
 use docent_shard::users::purge::read_purge_record;
+use docent_types::append::AppendPolicy;
 use docent_types::command::{DeletionReason, EventSelector, UserCommand, UserOutcome};
-use docent_types::event::{Event, EventOutcome};
-use docent_types::packed_impressions::{PACKED_ITEMS_KEY, PACKED_POSITION, PackedItem, encode_items};
+use docent_types::event::{Event, EventKind, EventOutcome, Impression};
+use docent_types::event_block::EventBlock;
+use docent_types::event_record::EventRecord;
+use docent_types::event_source::BrowserMark;
 use docent_types::user::Consent;
 use docent_types::{EventId, ItemId};
 use std::ops::Range;
 
 /// Reports the items at `positions`, which are also their ids.
-fn report(list: u32, positions: Range<u32>, browser_mark: Option<&str>) -> UserCommand {
-    let item_ids = Vec::from_iter(positions.clone().map(|position| position.to_string()));
-    let base = PackedItem::default();
-    let items = positions.zip(&item_ids).map(|(position, id)| PackedItem {
-        item_id: id.as_str(),
+fn report(list: u32, positions: Range<u32>, browser: Option<BrowserMark>) -> UserCommand {
+    let impressions = Vec::from_iter(positions.map(|position| Impression {
+        item_id: position.to_string(),
         position,
-        browser_mark,
-        ..base
-    });
-    let packed = Event {
+        timestamp_ms: 5,
+        browser,
+        ..Impression::default()
+    }));
+    let list = Event {
         event_id: EventId::new(format!("!{list:016x}")).unwrap(),
-        item_id: ItemId::new(&item_ids[0]).unwrap(),
         event_type: "impression".into(),
         recommendation_id: Some("list".into()),
-        position: PACKED_POSITION,
-        context: [(PACKED_ITEMS_KEY.to_owned(), encode_items(base, &Vec::from_iter(items)))].into(),
+        kind: EventKind::Impressions(impressions),
         ..event(0, 0, 0, 0, None, 5)
     };
-    UserCommand::Append { events: vec![packed], received_ms: 5 }
+    UserCommand::append(&[list], AppendPolicy::Keep)
 }
 
 fn apply(state: &mut InMemoryView, log_index: u64, command: UserCommand) -> Applied<UserOutcome> {
@@ -52,7 +51,8 @@ fn a_later_report_adds_only_its_new_impressions() {
     apply(&mut state, 1, report(1, 1..3, None));
     let effects = apply(&mut state, 2, report(1, 2..4, None)).effects;
     assert!(effects.has_only_added_events);
-    let record: EventRecord<'_> = decode("event", &effects.added_events[0].1[0]).unwrap();
+    let block = EventBlock::decode(&effects.added_events[0].1).unwrap();
+    let record = block.events().next().unwrap().unwrap();
     let mut added = Vec::new();
     let visit = |event: &EventRecord<'_>| {
         added.push((event.position, event.sequence.log_index));
@@ -102,7 +102,9 @@ fn a_deleted_impression_leaves_the_others_and_does_not_return() {
 fn the_quota_counts_each_impression_and_evicts_none_of_the_backend() {
     let mut state = InMemoryView::default();
     let mut commands = vec![report(0, 1..2, None)];
-    commands.extend((0..101).map(|list| report(list, 1..101, Some("+"))));
+    commands.extend(
+        (0..101).map(|list| report(list, 1..101, Some(BrowserMark { is_listed: true, ..BrowserMark::default() }))),
+    );
     apply_users(&mut state, 1, &commands, 10);
     let events = stored(&state);
     assert_eq!((events.len(), events[0]), (8_001, (1, 1)));

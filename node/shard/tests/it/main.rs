@@ -2,8 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod blocks;
 mod erasure_list;
 mod event_expiry;
+mod format_35;
 mod imports;
 mod impressions;
 mod items;

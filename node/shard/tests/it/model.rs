@@ -1,10 +1,10 @@
 //! A simple reference model of a user shard, and a generator of random commands for it.
 
 use crate::support::{any_event, item_id, user_id};
-use docent_shard::layout::record::EventSequence;
 use docent_shard::reads::export::SequencedEvent;
 use docent_types::command::{EventSelector, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
+use docent_types::event_record::EventSequence;
 use docent_types::user::{Consent, User, UserChange, UserProfile};
 use docent_types::{EventId, ItemId, UserId};
 use proptest::prelude::*;
@@ -140,6 +140,9 @@ impl Model {
                 unreachable!("these commands are tested beside their module")
             }
             UserCommand::Split(_) => unreachable!("this command is tested in splits.rs"),
+            UserCommand::AppendEvents { .. } | UserCommand::FoldEvents(_) | UserCommand::UndoEvents { .. } => {
+                unreachable!("these commands are tested in blocks.rs")
+            }
             UserCommand::Idempotent { command, .. } => self.apply(log_index, *command),
             UserCommand::IfRevision { .. } => unreachable!("this command is tested in users.rs"),
             UserCommand::Merge { .. } | UserCommand::Forwarded { .. } | UserCommand::ImportErasures { .. } => {

@@ -4,12 +4,11 @@ use crate::support::{apply_users, event, event_counts_by_item, user_id, user_sha
 use docent_shard::InMemoryView;
 use docent_types::ItemId;
 use docent_types::command::{UserCommand, UserOutcome};
-use docent_types::context::UNDATED_KEY;
 use docent_types::event::EventOutcome::{Accepted, Duplicate, Erased, NotCollected};
 use docent_types::event::{Event, EventOutcome};
-use docent_types::order_line::{
-    NO_PRODUCT_ID_KEY, ORDERED_MS_KEY, REMOVED_KEY, REPLACEMENT_RULES_KEY, REVISION_KEY, UNKNOWN_PRODUCT_ID,
-};
+use docent_types::legacy::REPLACEMENT_RULES_KEY;
+use docent_types::legacy::reserved_keys::{NO_PRODUCT_ID_KEY, ORDERED_MS_KEY, REMOVED_KEY, REVISION_KEY, UNDATED_KEY};
+use docent_types::order_line::UNKNOWN_PRODUCT_ID;
 use docent_types::user::Consent;
 
 fn with(mut event: Event, key: &str, value: &str) -> Event {

@@ -34,7 +34,7 @@ fn an_order_is_found_with_its_refund_and_a_page_claims_none() {
     let refund =
         Event { event_type: "refund".into(), session_id: Some("1001".into()), ..event(1, 2, 1, 2, None, 900_000_000) };
     let mut claim = purchase(2);
-    claim.set_browser_mark(BrowserMark { is_dislike: false, is_listed: false, arrival_ms: 7_000 });
+    claim.set_browser_mark(BrowserMark { is_dislike: false, is_listed: false, arrival_ms: None });
     assert_eq!(NamedOrder::from_event(&claim), None);
     let events = vec![purchase(1), refund.clone()];
     apply_users(&mut state, 1, &[register(1), register(1), UserCommand::Append { events, received_ms: 0 }], 1);

@@ -3,10 +3,11 @@
 use crate::support::{apply_users, event, user_id};
 use docent_shard::InMemoryView;
 use docent_types::EventId;
-use docent_types::command::{DeletionReason, EventSelector, SOURCE_APPEND_RECEIVED_MS, UserCommand, UserOutcome};
-use docent_types::context::UNDATED_KEY;
+use docent_types::command::{DeletionReason, EventSelector, UserCommand, UserOutcome};
 use docent_types::event::EventOutcome::{Accepted, Duplicate, Erased};
 use docent_types::event::{Event, EventOutcome};
+use docent_types::legacy::SOURCE_APPEND_RECEIVED_MS;
+use docent_types::legacy::reserved_keys::UNDATED_KEY;
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
 
 fn row(id: usize, item: u8, timestamp_ms: i64) -> Event {

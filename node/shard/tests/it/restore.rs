@@ -116,7 +116,7 @@ fn some_users() -> InMemoryView {
 #[test]
 fn an_event_from_a_browser_is_still_marked_after_a_restore() {
     let mut claim = event(1, 1, 1, 1, None, 1);
-    claim.set_browser_mark(BrowserMark { is_dislike: false, is_listed: true, arrival_ms: 1 });
+    claim.set_browser_mark(BrowserMark { is_dislike: false, is_listed: true, arrival_ms: None });
     let mut source = InMemoryView::default();
     apply_user_command(&mut source, 1, append(vec![claim]));
 
@@ -271,6 +271,7 @@ fn an_item_shard_is_restored_with_its_take_downs_tombstones_and_undo_logs() {
             options: UpdateOptions::default(),
             import: Some(1),
             tracks_listing: true,
+            indexes_slots: true,
         },
     ];
     apply_items(&mut source, &commands, 3);

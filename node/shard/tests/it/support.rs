@@ -48,6 +48,8 @@ pub(crate) fn event(user: u8, id: u8, item: u8, kind: u8, value: Option<f32>, ti
         position: None,
         context: BTreeMap::new(),
         import: None,
+        origin: Default::default(),
+        kind: Default::default(),
     }
 }
 
@@ -91,7 +93,8 @@ pub(crate) fn apply_users(
         let batch: WriteBatch = {
             let mut tx = Transaction::new(state);
             for command in commands {
-                let (outcome, effects) = user_shard().apply(&mut tx, log_index, command.clone()).unwrap();
+                let logged = docent_types::codec::decode("a command", &docent_types::codec::encode(command)).unwrap();
+                let (outcome, effects) = user_shard().apply(&mut tx, log_index, logged).unwrap();
                 results.push(Applied { outcome, effects });
                 log_index += 1;
             }

@@ -125,7 +125,7 @@ fn assert_matches_model(state: &InMemoryView, model: &Model) {
         let mut by_id: Vec<Event> = events.iter().map(|stored| stored.event.clone()).collect();
         by_id.sort_by(|a, b| a.event_id.cmp(&b.event_id));
         assert_eq!(paged, by_id);
-        assert_eq!(shard.has_events(state, &user_id).unwrap(), !events.is_empty());
+        assert_eq!(shard.events(&user_id).is_empty(state).unwrap(), events.is_empty());
     }
     let training_users = model.users.iter().filter(|(_, user)| user.consent.train && !positives(user).is_empty());
     let slot = |user_id: &UserId| hasher().slot(user_id.as_str());
@@ -294,7 +294,7 @@ fn an_event_repeated_in_a_batch_or_later_counts_once() {
 fn corrections_and_erasures_are_not_reported_as_added_events() {
     let commands = [
         append(vec![view(1, 1, 1)]),
-        UserCommand::ReplaceEvents { events: vec![view(1, 1, 1)] },
+        UserCommand::ReplaceEvents { events: vec![Event { value: Some(2.0), ..view(1, 1, 1) }] },
         UserCommand::DeleteUser { user_id: user_id(1), erased_ms: 10, max_valid_time_ms: None },
     ];
     let results = apply_users(&mut InMemoryView::default(), 1, &commands, 1);

@@ -1,0 +1,31 @@
+//! Reads the appends of format 35, so that they keep their exact effect.
+
+use crate::users::append_command::{AppendedEvent, Dating};
+use docent_types::append::AppendPolicy;
+use docent_types::command::UserCommand;
+use docent_types::event_record::EventRecord;
+use docent_types::legacy::{SHARED_APPEND_RECEIVED_MS, SOURCE_APPEND_RECEIVED_MS, take_comparison};
+
+/// Returns `None` for any other command.
+pub(crate) fn appended_events(command: &UserCommand) -> Option<(Vec<AppendedEvent<'_>>, AppendPolicy)> {
+    let (events, policy, received_ms) = match command {
+        UserCommand::Append { events, received_ms } => (events, AppendPolicy::Keep, Some(*received_ms)),
+        UserCommand::ReplaceEvents { events } => (events, AppendPolicy::Replace, None),
+        UserCommand::ImportEvents { events } => (events, AppendPolicy::FromExport, None),
+        _ => return None,
+    };
+    let appended = events.iter().map(|event| {
+        let mut record = EventRecord::from(event);
+        let dating = match received_ms {
+            None => Dating::Copy,
+            Some(SOURCE_APPEND_RECEIVED_MS) => Dating::Row,
+            Some(SHARED_APPEND_RECEIVED_MS) => Dating::Unknown,
+            Some(received_ms) if received_ms == event.timestamp_ms => Dating::Arrival,
+            Some(_) => Dating::Client,
+        };
+        let comparison = take_comparison(&mut record);
+        let noted_import = event.origin.later_imports.as_slice().first().copied();
+        AppendedEvent { user_id: &event.user_id, record, dating, comparison, noted_import }
+    });
+    Some((appended.collect(), policy))
+}

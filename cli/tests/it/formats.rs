@@ -224,6 +224,8 @@ fn describe_type(format: &Format) -> String {
     match format {
         Format::TypeName(name) => name.clone(),
         Format::Option(inner) => format!("Option<{}>", describe_type(inner)),
+        // Both layouts encode a string of bytes like a list of them.
+        Format::Bytes => "[u8]".to_owned(),
         Format::Seq(element) => format!("[{}]", describe_type(element)),
         Format::Map { key, value } => format!("Map<{}, {}>", describe_type(key), describe_type(value)),
         Format::Tuple(elements) => describe_tuple(elements),

@@ -11,8 +11,6 @@ use docent_types::{Slot, codec};
 use siphasher::sip::SipHasher24;
 use std::hash::Hasher;
 
-pub use docent_types::id::fingerprint;
-
 /// Separates the namespace from the id.
 const SEPARATOR: u8 = 0x1f;
 
@@ -78,6 +76,15 @@ impl SlotHasher {
         let location = OrderLocation { key: self.order_key(order), holder: self.order_holder(user_id) };
         OrderHint { location, is_report: order.is_report }
     }
+}
+
+/// Returns the 64-bit hash that identifies an item in a graph model. Unlike a slot, it is the same in every cluster.
+///
+/// Among 10^6 items, the probability of a collision is 3 in 10^8. Colliding items would share their neighbours.
+pub fn fingerprint(id: &str) -> u64 {
+    let mut hasher = SipHasher24::new_with_key(b"docent 2026 item");
+    hasher.write(id.as_bytes());
+    hasher.finish()
 }
 
 /// Returns a hash that changes whenever an item's metadata or take-down status does. Its event count and the time of

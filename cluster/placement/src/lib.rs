@@ -4,6 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`hash`] | the slot of an id, and other hashes that must never change |
+//! | [`impressions`] | the ids of the impressions in a list |
 //! | `experiment_hash` | the hashes that assign users to arms and mark recommendation ids |
 //! | `list_signature` | the signature by which a recommendation id proves its user and its items |
 //! | [`initial`] | the shards and replicas of a new cluster |
@@ -20,6 +21,7 @@ mod balance;
 mod experiment_hash;
 mod flow;
 pub mod hash;
+pub mod impressions;
 pub mod initial;
 pub mod item_owners;
 pub mod leaders;

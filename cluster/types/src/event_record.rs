@@ -6,7 +6,6 @@ use crate::event_source::Origin;
 use crate::experiment::ORDER_ID_KEY;
 use crate::id::{EventId, ItemId, UserId};
 use crate::order_line::{OrderLine, OrderSource};
-use crate::packed_impressions::stored_id;
 use serde::{Deserialize, Serialize};
 
 /// An event's position in the shard's log. Later means newer, regardless of timestamps.
@@ -167,17 +166,6 @@ impl<'a> EventRecord<'a> {
     pub fn for_each_event(&self, mut visit: impl FnMut(&EventRecord<'a>) -> Result<()>) -> Result<()> {
         let EventKind::Impressions(impressions) = &self.kind else { return visit(self) };
         impressions.iter().try_for_each(|impression| visit(&self.with_impression(impression)))
-    }
-
-    /// Like [`Self::for_each_event`], but impressions have their own ids and come in the order of those.
-    ///
-    /// # Errors
-    /// The first error of `visit`.
-    pub fn for_each_event_by_id(&self, mut visit: impl FnMut(&EventRecord<'_>) -> Result<()>) -> Result<()> {
-        let EventKind::Impressions(impressions) = &self.kind else { return visit(self) };
-        let mut by_id = Vec::from_iter(impressions.iter().map(|seen| (stored_id(self.event_id, seen.item_id), seen)));
-        by_id.sort_by(|(id, _), (other_id, _)| id.cmp(other_id));
-        by_id.iter().try_for_each(|(id, seen)| visit(&EventRecord { event_id: id, ..self.with_impression(seen) }))
     }
 
     /// Returns the impressions of a list, or this event as the only one.

@@ -5,9 +5,7 @@ use crate::error::{Error, Result};
 use crate::guest::is_placeholder_id;
 use crate::{limits, pseudonym};
 use serde::{Deserialize, Serialize};
-use siphasher::sip::SipHasher24;
 use std::fmt;
-use std::hash::Hasher;
 use std::sync::Arc;
 
 macro_rules! text_id {
@@ -140,15 +138,6 @@ impl Default for CollectionName {
     fn default() -> Self {
         CollectionName(Arc::from(crate::collection::DEFAULT_COLLECTION_NAME))
     }
-}
-
-/// Returns the 64-bit hash that identifies an item in a graph model. Unlike a slot, it is the same in every cluster.
-///
-/// Among 10^6 items, the probability of a collision is 3 in 10^8. Colliding items would share their neighbours.
-pub fn fingerprint(id: &str) -> u64 {
-    let mut hasher = SipHasher24::new_with_key(b"docent 2026 item");
-    hasher.write(id.as_bytes());
-    hasher.finish()
 }
 
 macro_rules! number_id {

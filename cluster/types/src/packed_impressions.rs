@@ -8,7 +8,6 @@
 //! | of one impression | `!`, hash of the list, hash of the item |
 //! | of one impression, for clients | `docent.seen:`, hash of the list, hash of the item |
 
-use crate::id::fingerprint;
 /// The most items in a record, which bounds the cost of extending it. All replicas must use the same value.
 pub const MAX_PACKED_ITEMS: usize = 100;
 const STORED_PREFIX: &str = "!";
@@ -21,8 +20,8 @@ pub fn public_id(list_hash: u64, item_hash: u64) -> String {
 }
 
 /// Returns the id that an impression of a record has inside the cluster.
-pub fn stored_id(record_id: &str, item_id: &str) -> String {
-    format!("{record_id}{:016x}", fingerprint(item_id))
+pub fn stored_id(record_id: &str, item_hash: u64) -> String {
+    format!("{record_id}{item_hash:016x}")
 }
 
 /// Translates an impression's id from a client. Returns `None` for any other event id.
@@ -55,10 +54,10 @@ mod tests {
 
     #[test]
     fn an_impression_has_one_id_for_clients_and_one_that_names_its_record() {
-        let public = public_id(7, fingerprint("lamp"));
+        let public = public_id(7, 9);
         let stored = to_stored_id(&public).unwrap();
         assert_eq!(packed_record_id(&stored), Some("!0000000000000007"));
-        assert_eq!(stored_id("!0000000000000007", "lamp"), stored);
+        assert_eq!(stored_id("!0000000000000007", 9), stored);
         assert_eq!(to_public_id(&stored), Some(public));
         assert_eq!(to_stored_id("docent.seen:7"), None);
         assert_eq!(packed_record_id("~0000000000000007"), None);

@@ -328,7 +328,8 @@ fn ignored_visits(events: &[HistoryEvent], newest_like_ms: Option<i64>) -> Vec<i
     impressions.sort_by_key(|(report, _)| *report);
     impressions.dedup_by(|(later, _), (earlier, _)| later.repeats(earlier));
     let showings = impressions.into_iter().map(|(_, event)| event);
-    let ignored = showings.filter(|event| event.fields.is_recent_impression && Some(event.timestamp_ms) > newest_like_ms);
+    let ignored =
+        showings.filter(|event| event.fields.is_recent_impression && Some(event.timestamp_ms) > newest_like_ms);
     let moments = ignored.map(|event| EventMoment { time_ms: event.timestamp_ms, session: event.fields.session });
     fatigue::visits_of_impressions(moments.collect())
 }

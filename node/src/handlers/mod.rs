@@ -21,7 +21,7 @@ pub(crate) mod held_lists;
 pub(crate) mod memory_gauges;
 pub(crate) mod monitoring;
 pub(crate) mod readiness;
-pub(crate) mod rejected_events;
+pub mod rejected_events;
 pub mod shard_service;
 pub(crate) mod statistics;
 pub mod stubs;

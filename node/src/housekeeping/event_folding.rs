@@ -72,7 +72,7 @@ struct FoldPass {
 }
 
 /// What a leader has observed since its last pass over a shard, or since its election.
-struct FoldSchedule {
+pub struct FoldSchedule {
     started_at: Instant,
     single_count: u64,
     last_arrival_at: Instant,
@@ -81,12 +81,12 @@ struct FoldSchedule {
 }
 
 impl FoldSchedule {
-    fn new(now: Instant) -> FoldSchedule {
+    pub fn new(now: Instant) -> FoldSchedule {
         FoldSchedule { started_at: now, single_count: 0, last_arrival_at: now, size: None }
     }
 
     /// Records the number of single events, and returns true if it is time to fold them, provided they are enough.
-    fn observe(&mut self, single_count: u64, now: Instant, interval: Duration) -> bool {
+    pub fn observe(&mut self, single_count: u64, now: Instant, interval: Duration) -> bool {
         if single_count != self.single_count {
             self.single_count = single_count;
             self.last_arrival_at = now;
@@ -95,7 +95,7 @@ impl FoldSchedule {
         single_count > 0 && (is_quiet || now - self.started_at >= interval)
     }
 
-    fn is_worth_a_pass(&self, shard_bytes: u64) -> bool {
+    pub fn is_worth_a_pass(&self, shard_bytes: u64) -> bool {
         self.single_count.saturating_mul(SINGLE_EVENT_BYTES * MAX_SIZE_RATIO) >= shard_bytes
     }
 }
@@ -245,32 +245,5 @@ async fn propose(replica: &LocalReplica, step: FoldStep) -> Result<UserOutcome> 
         UserOutcome::Restoring => Err(restoring_error(replica.shard_id)),
         UserOutcome::NotServing => Err(replica.split.not_serving_error()),
         outcome => Ok(outcome),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const HOUR: Duration = Duration::from_secs(3_600);
-
-    #[test]
-    fn events_are_due_after_a_quiet_time_or_the_interval() {
-        let start = Instant::now();
-        let mut schedule = FoldSchedule::new(start);
-        let mut is_due = |count, seconds| schedule.observe(count, start + Duration::from_secs(seconds), HOUR);
-        assert!(!is_due(0, 100));
-        assert!(!is_due(5, 101));
-        assert!(!is_due(5, 130));
-        assert!(is_due(5, 131));
-        assert!(!is_due(6, 3_599));
-        assert!(is_due(7, 3_600));
-    }
-
-    #[test]
-    fn a_few_events_are_not_worth_a_pass_over_a_large_shard() {
-        let schedule = FoldSchedule { single_count: 1_000, ..FoldSchedule::new(Instant::now()) };
-        assert!(schedule.is_worth_a_pass(2_000_000));
-        assert!(!schedule.is_worth_a_pass(3_000_000));
     }
 }

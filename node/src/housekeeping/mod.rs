@@ -27,7 +27,7 @@ pub mod disk_monitor;
 pub(crate) mod erasure_list;
 pub(crate) mod erasure_list_refresh;
 pub(crate) mod event_expiry;
-pub(crate) mod event_folding;
+pub mod event_folding;
 pub(crate) mod merge_recovery;
 pub(crate) mod purge;
 pub(crate) mod recommendation_expiry;

@@ -52,6 +52,7 @@ fn plan_for(shard_nodes: &[u64], other_problem: &str) -> RecoveryPlan {
         replicas.push(v1::ReplicaLogStatus {
             shard: shard.clone(),
             error: error.to_owned(),
+            has_lost_quorum: shard_nodes != [1],
             ..survivor(node, 1, 9, 9)
         });
     }

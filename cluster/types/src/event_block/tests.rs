@@ -1,3 +1,5 @@
+//! Tests that blocks and the layouts of format 35 give back their events.
+
 use super::*;
 use crate::event::{Event, EventKind, Impression};
 use crate::event_record::{EventRecord, EventSequence};

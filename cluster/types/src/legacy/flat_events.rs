@@ -120,22 +120,16 @@ pub fn decode_record<'a>(event_id: &'a str, bytes: &'a [u8]) -> Result<EventReco
     Ok(record)
 }
 
-/// Appends the bytes that a content digest covers of a record: its events without their places in the log. Digests
-/// are in backups and in users' notes, so they do not depend on how a shard stores its events.
-///
-/// # Errors
-/// None occur for a record that was decoded.
-pub fn write_digest_content(record: &EventRecord<'_>, bytes: &mut Vec<u8>) -> Result<()> {
-    if !record.is_list() {
+/// Appends the bytes that a content digest covers of a single event, which lack its place in the log. Digests are in
+/// backups and in users' notes, so they do not depend on how a shard stores its events.
+pub fn write_digest_content(event: &EventRecord<'_>, is_in_list: bool, bytes: &mut Vec<u8>) {
+    if !is_in_list {
         bytes.push(BASE_FORMAT);
     }
-    record.for_each_event_by_id(|event| {
-        let EventRecord { timestamp_ms, item_id, event_type, value, session_id, recommendation_id, .. } = *event;
-        let fields = (timestamp_ms, item_id, event_type, value, session_id, recommendation_id, event.position);
-        let extended = postcard::to_extend(&(fields, flat_context(event), event.import), std::mem::take(bytes));
-        *bytes = extended.expect("a vector has room for any record");
-        Ok(())
-    })
+    let EventRecord { timestamp_ms, item_id, event_type, value, session_id, recommendation_id, .. } = *event;
+    let fields = (timestamp_ms, item_id, event_type, value, session_id, recommendation_id, event.position);
+    let extended = postcard::to_extend(&(fields, flat_context(event), event.import), std::mem::take(bytes));
+    *bytes = extended.expect("a vector has room for any record");
 }
 
 /// An event in a command or a message.

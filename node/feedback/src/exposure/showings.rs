@@ -69,7 +69,9 @@ impl ImpressionReport {
     /// first, the page or the backend, can report that it was shown again in a later visit, as a cached list may be.
     pub(crate) fn repeats(&self, earlier: &ImpressionReport) -> bool {
         let is_same_visit = self.time_ms.saturating_sub(earlier.time_ms) < VISIT_TIMEOUT_MS;
-        self.list != 0 && self.list == earlier.list && (is_same_visit || self.is_from_browser != earlier.is_from_browser)
+        self.list != 0
+            && self.list == earlier.list
+            && (is_same_visit || self.is_from_browser != earlier.is_from_browser)
     }
 }
 

@@ -6,7 +6,6 @@ use docent_feedback::results::{ResultCounter, ResultTable, add_stored_results};
 use docent_placement::OriginTag;
 use docent_shard::InMemoryView;
 use docent_shard::lifecycle::restore::read_backup_page;
-use docent_types::{DAY_MS, ItemId};
 use docent_types::command::{RestoreChunk, UserCommand};
 use docent_types::event::Event;
 use docent_types::event_source::BrowserMark;
@@ -16,6 +15,7 @@ use docent_types::results::{
 use docent_types::retention::{EventRetention, ExpiryPass, ExpiryProgress};
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
+use docent_types::{DAY_MS, ItemId};
 
 fn origin(scenario: &str) -> ListOrigin {
     ListOrigin { scenario: Some(scenario.to_owned()), list: "similar".to_owned() }

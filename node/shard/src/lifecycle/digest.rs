@@ -13,6 +13,7 @@
 use crate::events::{EventMerger, Scanned, for_each_stored_record, split_event_key};
 use crate::layout::key::{self, RecordKind};
 use crate::state::view::StateView;
+use docent_placement::impressions::for_each_event_by_id;
 use docent_types::error::Result;
 use docent_types::event_record::EventRecord;
 use docent_types::legacy::write_digest_content;
@@ -101,7 +102,10 @@ impl ContentHashChain {
         buffer.extend_from_slice(&((user_prefix.len() + record.event_id.len()) as u32).to_le_bytes());
         buffer.extend_from_slice(user_prefix);
         buffer.extend_from_slice(record.event_id.as_bytes());
-        write_digest_content(record, buffer)?;
+        for_each_event_by_id(record, |event| {
+            write_digest_content(event, record.is_list(), buffer);
+            Ok(())
+        })?;
         self.digest = *blake3::hash(buffer).as_bytes();
         self.record_count += 1;
         Ok(())

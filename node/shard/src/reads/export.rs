@@ -7,6 +7,7 @@ use crate::layout::record::{UserRecord, check_stored_id, decode};
 use crate::state::view::StateView;
 use crate::users::state_machine::UserShard;
 use crate::writes::import_slots;
+use docent_placement::impressions::for_each_event_by_id;
 use docent_types::append::BlockBytes;
 use docent_types::event::Event;
 use docent_types::event_record::{EventRecord, EventSequence};
@@ -69,7 +70,7 @@ impl UserShard {
         let mut page_bytes = 0;
         let mut is_full = false;
         self.events(user_id).scan_from(view, first_id, &mut |record| {
-            record.for_each_event_by_id(|event| {
+            for_each_event_by_id(record, |event| {
                 if after.is_some_and(|after| event.event_id <= after.as_str()) {
                     return Ok(());
                 }
@@ -90,7 +91,7 @@ impl UserShard {
     pub fn user_events(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<SequencedEvent>> {
         let mut events = Vec::new();
         self.events(user_id).for_each(view, |record| {
-            record.for_each_event_by_id(|event| {
+            for_each_event_by_id(record, |event| {
                 events.push(SequencedEvent { sequence: event.sequence, event: event.to_event(user_id.clone())? });
                 Ok(())
             })
@@ -188,7 +189,7 @@ fn export_selected(
     let next = scan_runs(view, slots, after, &mut |run| {
         let user_id = run.user_id()?;
         for record in run.records {
-            record.for_each_event_by_id(|event| {
+            for_each_event_by_id(record, |event| {
                 if is_selected(event) {
                     page_bytes += exported_bytes(&user_id, event);
                     events.push(SequencedEvent { sequence: event.sequence, event: event.to_event(user_id.clone())? });

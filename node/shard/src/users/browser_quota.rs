@@ -10,6 +10,7 @@ use crate::state::view::{StateView, Transaction};
 use crate::users::impressions::{EventLocation, delete_located};
 use crate::users::purge;
 use crate::users::state_machine::UserShard;
+use docent_placement::impressions::for_each_event_by_id;
 use docent_types::command::UserOutcome;
 use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::legacy::reserved_keys::context_bytes;
@@ -123,7 +124,7 @@ impl UserShard {
             if !record_ids.contains(record.event_id) {
                 return Ok(());
             }
-            record.for_each_event_by_id(|event| {
+            for_each_event_by_id(record, |event| {
                 event_ids.push(check_stored_id(EventId::new(event.event_id))?);
                 Ok(())
             })

@@ -12,6 +12,7 @@ use crate::users::append_command::{AppendedEvent, Dating};
 use crate::users::impressions::{EventLocation, delete_located};
 use crate::users::order_lines::LineState;
 use crate::users::state_machine::UserShard;
+use docent_placement::impressions::for_each_event_by_id;
 use docent_types::command::{DeletionReason, EventSelector, UserCommand, UserOutcome};
 use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
@@ -211,7 +212,7 @@ impl UserShard {
         wanted_ids.sort_unstable();
         let mut selected = Vec::new();
         let mut select_from = |record: &EventRecord<'_>| {
-            record.for_each_event_by_id(|event| {
+            for_each_event_by_id(record, |event| {
                 let is_selected = match selector {
                     EventSelector::Ids(_) => wanted_ids.binary_search(&event.event_id).is_ok(),
                     EventSelector::Item(item_id) => event.item_id == item_id.as_str(),

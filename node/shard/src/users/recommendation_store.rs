@@ -6,6 +6,7 @@ use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{check_stored_id, decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::state_machine::UserShard;
+use docent_placement::impressions::for_each_event_by_id;
 use docent_types::event_record::EventRecord;
 use docent_types::limits::MAX_STORED_RECOMMENDATIONS;
 use docent_types::recommendation_store::{AttributedEvent, RecommendationWithEvents, StoredRecommendation};
@@ -171,7 +172,7 @@ impl UserRecommendationStore<'_> {
         self.shard.events(self.user_id).for_each(view, |stored| {
             let Some(&index) = stored.recommendation_id.and_then(|id| index_by_id.get(id)) else { return Ok(()) };
             let items = &recommendations[index].items;
-            stored.for_each_event_by_id(|event| {
+            for_each_event_by_id(stored, |event| {
                 match items.iter().position(|item| item.item_id.as_str() == event.item_id) {
                     Some(item_index) => visit((index, item_index), event),
                     None => Ok(()),

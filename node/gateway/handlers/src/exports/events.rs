@@ -5,6 +5,7 @@
 use docent_gateway::data::export::unexpected_page_error;
 use docent_gateway::identity::pseudonyms::IdTranslator;
 use docent_ingest::row::ImportRecord;
+use docent_placement::impressions::for_each_event_by_id;
 use docent_proto::internal::shard::ExportPage;
 use docent_proto::v1;
 use docent_security::pseudonym::IdKind;
@@ -52,7 +53,7 @@ impl EventPresenter {
                     self.start_user(&user_id)?;
                     let block = EventBlock::decode(&bytes.0)?;
                     for record in block.events() {
-                        record?.for_each_event_by_id(|single| {
+                        for_each_event_by_id(&record?, |single| {
                             pages.push(self.present(single)?);
                             Ok(())
                         })?;

@@ -212,7 +212,11 @@ fn describe_variant(enum_name: &str, index: u32, variant: &Named<VariantFormat>)
 
 fn describe_fields(fields: &[Named<Format>]) -> String {
     let fields = fields.iter().filter(is_original_field);
-    let fields = fields.map(|field| format!("{}: {}", field.name, describe_type(&field.value)));
+    let fields = fields.map(|field| match &field.value {
+        // Both layouts encode a string of bytes like a list of them.
+        Format::Bytes => format!("{}: [u8]", field.name),
+        other => format!("{}: {}", field.name, describe_type(other)),
+    });
     format!(" {{ {} }}", fields.collect::<Vec<_>>().join(", "))
 }
 
@@ -224,8 +228,6 @@ fn describe_type(format: &Format) -> String {
     match format {
         Format::TypeName(name) => name.clone(),
         Format::Option(inner) => format!("Option<{}>", describe_type(inner)),
-        // Both layouts encode a string of bytes like a list of them.
-        Format::Bytes => "[u8]".to_owned(),
         Format::Seq(element) => format!("[{}]", describe_type(element)),
         Format::Map { key, value } => format!("Map<{}, {}>", describe_type(key), describe_type(value)),
         Format::Tuple(elements) => describe_tuple(elements),

@@ -2542,6 +2542,11 @@ export interface components {
       coordinators: components["schemas"]["Member"][];
       /**
        * Format: int32
+       * @description Percentage of the stored events that are converted to that format. Absent unless a migration is under way.
+       */
+      event_migration_percent?: number | null;
+      /**
+       * Format: int32
        * @description Format in which the cluster writes records and messages. Finalizing an upgrade raises it.
        */
       format: number;
@@ -2557,7 +2562,7 @@ export interface components {
        * @description Log index of the cluster metadata that the node has seen. It never decreases.
        */
       metadata_index: number;
-      /** @description What replaces the live model: `daily`, `scheduled` or `paused`. Absent until an upgrade from 0.2.0 is finalized. */
+      /** @description What replaces the live model: `daily`, `scheduled` or `paused`. */
       model_updates?: string | null;
       /** @description Why model updates are paused, or what the next one waits for. */
       model_updates_reason?: string | null;
@@ -3821,7 +3826,7 @@ export interface components {
       severity?: null | components["schemas"]["ProblemSeverity"];
       /** @description The affected shard, such as `users/3`. */
       shard?: string | null;
-      /** @description Heading for all problems of this kind. A node of 0.2.0 sends neither this, `severity` nor `alert`. */
+      /** @description Heading for all problems of this kind. */
       title?: string | null;
     };
     /**

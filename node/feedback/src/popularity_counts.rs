@@ -22,6 +22,9 @@ pub const PERIOD_MS: i64 = 300_000;
 pub const PERIODS_PER_HOUR: i32 = 12;
 pub const PERIODS_PER_DAY: i32 = 24 * PERIODS_PER_HOUR;
 
+/// Fewer appended buckets than this take too little memory to be worth merging early.
+const MIN_SORTED_BUCKETS: usize = 32;
+
 /// The score of one like from today. Scores are integers, so that sums do not depend on their order.
 pub const SCORE_PER_LIKE: i64 = 1 << 20;
 /// The age in days at which a like counts half. It counts a quarter at three times this age. The weight never reaches
@@ -131,6 +134,20 @@ pub struct BucketCounts {
     pub depth: HistoryDepth,
 }
 
+impl BucketCounts {
+    fn key(&self) -> (i32, HistoryDepth) {
+        (self.start, self.depth)
+    }
+
+    fn add(&mut self, other: &BucketCounts) {
+        self.likes += other.likes;
+        self.dislikes += other.dislikes;
+        self.first_likes += other.first_likes;
+        self.organic_likes += other.organic_likes;
+        self.goals += other.goals;
+    }
+}
+
 /// The counts of one item, or a change of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PopularityCounts {
@@ -154,15 +171,47 @@ impl PopularityCounts {
 
     /// Adds one user's signal.
     pub fn add_signal(&mut self, signal: UserItemSignal, layout: BucketLayout) {
-        self.add_weighted_signal(signal, layout, 1);
+        self.add_weighted_signal(signal, layout, 1, Self::add_bucket);
     }
 
     /// Subtracts one user's signal.
     pub fn subtract_signal(&mut self, signal: UserItemSignal, layout: BucketLayout) {
-        self.add_weighted_signal(signal, layout, -1);
+        self.add_weighted_signal(signal, layout, -1, Self::add_bucket);
     }
 
-    fn add_weighted_signal(&mut self, signal: UserItemSignal, layout: BucketLayout, weight: i32) {
+    /// Like [`Self::add_signal`], and several times faster when the counts of many items do not fit into the CPU's
+    /// cache. [`Self::sort_buckets`] must follow before any other use.
+    pub fn append_signal(&mut self, signal: UserItemSignal, layout: BucketLayout) {
+        self.add_weighted_signal(signal, layout, 1, Self::append_bucket);
+    }
+
+    /// Restores the order of the buckets after [`Self::append_signal`].
+    pub fn sort_buckets(&mut self) {
+        self.buckets.sort_by_key(BucketCounts::key);
+        self.buckets.dedup_by(|bucket, earlier| {
+            let is_same = bucket.key() == earlier.key();
+            if is_same {
+                earlier.add(bucket);
+            }
+            is_same
+        });
+    }
+
+    fn append_bucket(&mut self, bucket: BucketCounts) {
+        if self.buckets.len() == self.buckets.capacity() && self.buckets.len() >= MIN_SORTED_BUCKETS {
+            self.sort_buckets();
+            self.buckets.reserve_exact(self.buckets.len());
+        }
+        self.buckets.push(bucket);
+    }
+
+    fn add_weighted_signal(
+        &mut self,
+        signal: UserItemSignal,
+        layout: BucketLayout,
+        weight: i32,
+        add_bucket: impl Fn(&mut Self, BucketCounts),
+    ) {
         let empty = BucketCounts { depth: signal.depth, ..BucketCounts::default() };
         match signal.feedback {
             Some(TimedFeedback::Like { first_ms, newest_ms, organic_ms }) => {
@@ -170,24 +219,24 @@ impl PopularityCounts {
                 let mut newest = BucketCounts { start, likes: weight, ..empty };
                 match layout.bucket_start(period_number(first_ms)) {
                     start if start == newest.start => newest.first_likes = weight,
-                    start => self.add_bucket(BucketCounts { start, first_likes: weight, ..empty }),
+                    start => add_bucket(self, BucketCounts { start, first_likes: weight, ..empty }),
                 }
                 match organic_ms.map(|time_ms| layout.bucket_start(period_number(time_ms))) {
                     Some(start) if start == newest.start => newest.organic_likes = weight,
-                    Some(start) => self.add_bucket(BucketCounts { start, organic_likes: weight, ..empty }),
+                    Some(start) => add_bucket(self, BucketCounts { start, organic_likes: weight, ..empty }),
                     None => {}
                 }
-                self.add_bucket(newest);
+                add_bucket(self, newest);
             }
             Some(TimedFeedback::Dislike { newest_ms }) => {
                 let start = layout.bucket_start(period_number(newest_ms));
-                self.add_bucket(BucketCounts { start, dislikes: weight, ..empty });
+                add_bucket(self, BucketCounts { start, dislikes: weight, ..empty });
             }
             None => {}
         }
         if let Some(goal) = signal.goal {
             let start = layout.bucket_start(period_number(goal.time_ms));
-            self.add_bucket(BucketCounts { start, goals: weight, ..empty });
+            add_bucket(self, BucketCounts { start, goals: weight, ..empty });
             if let Some(store) = goal.store {
                 let goals = StoreGoals::from_weight(decayed_weight(start, layout.day()));
                 self.update_stores(|stores| stores.add_to_store(store, &goals, weight.into()));
@@ -254,14 +303,10 @@ impl PopularityCounts {
     }
 
     fn add_bucket(&mut self, other: BucketCounts) {
-        match self.buckets.binary_search_by_key(&(other.start, other.depth), |bucket| (bucket.start, bucket.depth)) {
+        match self.buckets.binary_search_by_key(&other.key(), BucketCounts::key) {
             Ok(index) => {
                 let bucket = &mut self.buckets[index];
-                bucket.likes += other.likes;
-                bucket.dislikes += other.dislikes;
-                bucket.first_likes += other.first_likes;
-                bucket.organic_likes += other.organic_likes;
-                bucket.goals += other.goals;
+                bucket.add(&other);
                 if [bucket.likes, bucket.dislikes, bucket.first_likes, bucket.organic_likes, bucket.goals] == [0; 5] {
                     self.buckets.remove(index);
                 }
@@ -324,6 +369,22 @@ mod tests {
 
     pub(super) fn time_ms(period: i32) -> i64 {
         i64::from(period) * PERIOD_MS + 5
+    }
+
+    #[test]
+    fn appended_signals_give_the_same_counts_as_added_ones() {
+        let layout = BucketLayout::at(time_ms(NOW));
+        let mut added = PopularityCounts::default();
+        let mut appended = PopularityCounts::default();
+        for number in 0..5_000 {
+            let signal = like_at(NOW - number * 7_919 % (200 * PERIODS_PER_DAY));
+            added.add_signal(signal, layout);
+            appended.append_signal(signal, layout);
+        }
+        assert!(appended.buckets.capacity() <= 2 * added.buckets.len());
+
+        appended.sort_buckets();
+        assert_eq!(appended, added);
     }
 
     fn like_at(period: i32) -> UserItemSignal {

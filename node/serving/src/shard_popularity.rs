@@ -293,6 +293,11 @@ impl ShardPopularity {
         changed.incomplete_through = changed.incomplete_through.max(log_index);
     }
 
+    /// Returns the number of changed users up to which rereading them is cheaper than a scan of the shard.
+    pub fn max_updated_users(&self) -> u64 {
+        self.latest.lock().max_updated_users()
+    }
+
     /// Estimates the memory of the users who have changed since the last count.
     pub fn uncounted_bytes(&self) -> u64 {
         self.changed_users.lock().by_user.len() as u64 * BYTES_PER_CHANGED_USER

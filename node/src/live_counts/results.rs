@@ -14,7 +14,7 @@ use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::active_users::{ActiveUsers, PositionedView};
 use docent_serving::products::ProductDirectory;
-use docent_serving::shard_popularity::BYTES_PER_CHANGED_USER;
+use docent_serving::shard_popularity::{BYTES_PER_CHANGED_USER, ShardPopularity};
 use docent_shard::{ApplyEffects, UserShard};
 use docent_store::ShardView;
 use docent_types::command::UserCommand;
@@ -102,6 +102,10 @@ impl PendingChanges {
     fn forget(&mut self, log_index: u64) {
         self.users.clear();
         self.unknown_until = log_index;
+    }
+
+    fn is_unchanged_since(&self, log_index: u64) -> bool {
+        self.users.is_empty() && self.unknown_until <= log_index
     }
 
     /// Takes the users who may differ between two log indexes, or returns `None` if they are not known.
@@ -232,8 +236,9 @@ impl ResultRules {
 }
 
 impl ResultsBaseline {
-    fn is_update_due(&self, applied_index: u64, now: Duration) -> bool {
-        let has_budget = self.paid_until <= now + MAX_BUDGET_DEBT;
+    /// Without `changes` an update costs nothing, so it does not wait for the budget.
+    fn is_update_due(&self, applied_index: u64, changes: &PendingChanges, now: Duration) -> bool {
+        let has_budget = self.paid_until <= now + MAX_BUDGET_DEBT || changes.is_unchanged_since(self.applied_index);
         has_budget && (applied_index > self.applied_index || now >= self.taken_at + BASELINE_RENEWAL_AGE)
     }
 
@@ -317,7 +322,8 @@ impl ResultsUpdater {
     ) -> Result<()> {
         let now = self.clock.monotonic();
         let previous = live.baseline().await;
-        if previous.as_ref().is_some_and(|previous| !previous.is_update_due(replica.group.applied_index(), now)) {
+        let applied_index = replica.group.applied_index();
+        if previous.as_ref().is_some_and(|previous| !previous.is_update_due(applied_index, &live.changes.lock(), now)) {
             return Ok(());
         }
         ensure_not_restoring(replica)?;
@@ -327,7 +333,8 @@ impl ResultsUpdater {
 
         next.paid_until = previous.paid_until;
         let changed_users = live.changes.lock().take(previous.applied_index, next.applied_index);
-        match changed_users {
+        let max_updated_users = users.services.get::<ShardPopularity>().max_updated_users();
+        match changed_users.filter(|changed_users| changed_users.len() as u64 <= max_updated_users) {
             Some(changed_users) if !previous.is_outdated_by(&next.rules, now) => {
                 self.update(users.clone(), live, previous, next, changed_users).await
             }

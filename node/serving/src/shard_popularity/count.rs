@@ -15,7 +15,7 @@ use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::schema::Schema;
 use docent_types::{Result, SlotRange, UserId};
 use foldhash::fast::RandomState;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// How events are turned into counts.
@@ -34,19 +34,29 @@ impl CountRules<'_> {
         let mut counts = CountsByNumber::default();
         let mut encoded = EncodedCounts::default();
         let mut user_count = 0;
-        scan_activities(&UserShard::new(self.hasher), view, slots, self.schema, &mut |user_id, activity| {
+        let shard = UserShard::new(self.hasher);
+        // One scan for each slot costs far less than a read for each user.
+        let mut current_slot = None;
+        let mut users_with_lists = BTreeSet::new();
+        scan_activities(&shard, view, slots, self.schema, &mut |user_id, activity| {
             user_count += u64::from(activity.event_count() > 0);
             counts.add_events(activity.items_of_events(0..=u64::MAX), 1, &mut numbering);
             encoded.record_skipped(activity.first_time_after(self.layout.latest_event_ms()));
             let signals = self.read_signals(activity, u64::MAX, &mut numbering);
             for (number, signal) in &signals.items {
-                counts.of_item(*number).add_signal(*signal, self.layout);
+                counts.of_item(*number).append_signal(*signal, self.layout);
             }
-            let lists = self.read_lists(view, user_id, &mut encoded)?;
+            let slot = shard.slot(user_id);
+            if current_slot.replace(slot) != Some(slot) {
+                users_with_lists = UserShard::users_with_recommendations(view, slot)?;
+            }
+            let has_lists = users_with_lists.contains(user_id);
+            let lists = if has_lists { self.read_lists(view, user_id, &mut encoded)? } else { Vec::new() };
             let exposure = self.count_exposure(view, user_id, signals, &lists, &mut numbering)?;
             counts.replace_exposure(&UserExposureCounts::default(), &exposure);
             Ok(())
         })?;
+        counts.items.iter_mut().for_each(PopularityCounts::sort_buckets);
         let catalog = counts.sum(&numbering);
         encoded.add(counts.by_item(&numbering), catalog, self.hasher, self.layout)?;
         Ok((encoded, user_count))

@@ -117,12 +117,21 @@ impl IntoIterator for WriteBatch {
 pub struct Transaction<'v> {
     base: &'v dyn StateView,
     batch: WriteBatch,
+    /// Some keys of `base`, with their values there.
+    prefetched: Vec<(Vec<u8>, Option<Bytes>)>,
 }
 
 impl<'v> Transaction<'v> {
     /// Starts an empty transaction on top of `base`.
     pub fn new(base: &'v dyn StateView) -> Transaction<'v> {
-        Transaction { base, batch: WriteBatch::default() }
+        Transaction { base, batch: WriteBatch::default(), prefetched: Vec::new() }
+    }
+
+    /// Reads a few keys from the base view once, because they will be read often. It forgets the previous ones.
+    pub(crate) fn prefetch(&mut self, keys: impl IntoIterator<Item = Vec<u8>>) -> Result<()> {
+        let read = |key: Vec<u8>| self.base.get(&key).map(|value| (key, value));
+        self.prefetched = keys.into_iter().map(read).collect::<Result<_>>()?;
+        Ok(())
     }
 
     /// Returns the writes made so far.
@@ -196,7 +205,10 @@ impl<'v> Transaction<'v> {
 
 impl StateView for Transaction<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.overlay().get(key)
+        match self.prefetched.iter().find(|(prefetched_key, _)| prefetched_key == key) {
+            Some((_, base_value)) => Ok(self.batch.writes.get(key).unwrap_or(base_value).clone()),
+            None => self.overlay().get(key),
+        }
     }
 
     fn contains(&self, key: &[u8]) -> Result<bool> {

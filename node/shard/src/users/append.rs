@@ -19,12 +19,14 @@ use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::legacy::reserved_keys::has_empty_revision;
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
 use docent_types::packed_impressions::packed_record_id;
-use docent_types::{Result, UserId};
+use docent_types::{Keyspace, Result, UserId};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// So many events of one user come in bulk, as do all events of an import. All replicas must use the same value.
 const MIN_BULK_EVENTS: usize = 8;
+/// An append for this many users reads the records that they share only once.
+const MIN_USERS_TO_PREFETCH: usize = 3;
 
 /// An append in progress.
 struct Append<'e, 'a> {
@@ -69,6 +71,10 @@ impl UserShard {
         for run in events.chunk_by(|event, next| event.user_id == next.user_id) {
             runs_by_user.entry(run[0].user_id).or_default().push(start..start + run.len());
             start += run.len();
+        }
+        if runs_by_user.len() >= MIN_USERS_TO_PREFETCH {
+            let import_slots = events[0].record.import.map(|import| key::import_slots(Keyspace::Users, import));
+            tx.prefetch([key::fold_state(), key::imported_erasure_keys()].into_iter().chain(import_slots))?;
         }
         let mut append = Append {
             shard: self,

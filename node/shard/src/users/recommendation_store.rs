@@ -12,7 +12,7 @@ use docent_types::limits::MAX_STORED_RECOMMENDATIONS;
 use docent_types::recommendation_store::{AttributedEvent, RecommendationWithEvents, StoredRecommendation};
 use docent_types::{EventId, Result, Slot, SlotRange, UserId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 /// The maximum number of events listed for one impression.
@@ -41,6 +41,20 @@ impl UserShard {
     /// Returns a handle to the stored recommendations of a user.
     pub fn stored_recommendations<'a>(&'a self, user_id: &'a UserId) -> UserRecommendationStore<'a> {
         UserRecommendationStore { shard: self, user_id }
+    }
+
+    /// Returns the users of a slot who may have stored recommendations.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or a key is corrupt.
+    pub fn users_with_recommendations(view: &dyn StateView, slot: Slot) -> Result<BTreeSet<UserId>> {
+        let prefix = key::prefix(slot, RecordKind::RecommendationWindow);
+        let mut user_ids = BTreeSet::new();
+        view.scan_prefix(&prefix, &mut |record_key, _| {
+            user_ids.insert(check_stored_id(UserId::new(key::split_id(&record_key[prefix.len()..])?.0))?);
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(user_ids)
     }
 }
 

@@ -14,7 +14,7 @@ use docent_shard::StateView;
 use docent_shard::items::import::store_rows::scan_store_rows;
 use docent_shard::items::listed_take_downs::list_take_downs;
 use docent_shard::items::state_machine::{scan_deleted_items, scan_items};
-use docent_shard::reads::export::{ExportCursor, export_event_blocks, export_events, scan_users};
+use docent_shard::reads::export::{ExportCursor, export_event_blocks, export_events, export_import, scan_users};
 use docent_shard::users::erasure::imported_marks;
 use docent_shard::users::order_owners::{imported_placement_keys, slot_hints};
 use docent_shard::users::recommendation_store::users_with_recommendations;
@@ -211,12 +211,14 @@ fn cursor_pages(
     futures::stream::iter(pages).boxed()
 }
 
-/// Streams the events of `slots`; with `import`, only those that this import created.
+/// Streams the events of `slots`; with `import`, only those that this import has had.
 fn event_pages(view: Arc<dyn StateView>, slots: SlotRange, import: Option<u32>) -> ChunkStream {
     cursor_pages(move |after| {
-        let page = export_events(&*view, slots, after, PAGE_BYTES)?;
+        let page = match import {
+            Some(import) => export_import(&*view, slots, import, after, PAGE_BYTES)?,
+            None => export_events(&*view, slots, after, PAGE_BYTES)?,
+        };
         let events = page.events.into_iter().map(|sequenced| sequenced.event);
-        let events = events.filter(|event| import.is_none() || event.imports().any(|number| Some(number) == import));
         Ok((ExportPage::Events(events.collect()), page.next))
     })
 }

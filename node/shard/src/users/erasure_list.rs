@@ -9,7 +9,7 @@ use crate::layout::record::{ErasedRecord, UserRecord, corruption_error, decode, 
 use crate::lifecycle::digest::ContentHashChain;
 use crate::lifecycle::restore::{self, read_frame, write_frame};
 use crate::state::view::{StateView, Transaction};
-use crate::users::erasure::{self, read_mark};
+use crate::users::erasure;
 use crate::users::listed_blocks::add_blocks;
 use crate::users::state_machine::UserShard;
 use bytes::Bytes;
@@ -30,14 +30,17 @@ pub enum FilteredChunk {
     Respond(RestoreOutcome),
 }
 
-/// The erasure mark of the user whose records a page is at. Consecutive records mostly have the same user, so it is
-/// read only when the user changes.
+/// The erasure mark of the user whose records a page is at. Records are in the order of their slots, so the marks of a
+/// slot are read together.
 #[derive(Default)]
 struct CurrentUserMark {
     /// The part of a record's key that ends with the user id.
     key_prefix: Vec<u8>,
     mark_key: Vec<u8>,
     erased_ms: Option<i64>,
+    /// The user's slot, and the times of all its marks by their keys.
+    slot: Option<Slot>,
+    slot_marks: BTreeMap<Vec<u8>, i64>,
 }
 
 impl UserShard {
@@ -150,8 +153,14 @@ impl UserShard {
         }
         let (user_id, after_id) = key::split_id(parsed.suffix)?;
         current.key_prefix = record_key[..record_key.len() - after_id.len()].to_vec();
-        current.mark_key = self.own_mark_key(&UserId::new(user_id)?);
-        current.erased_ms = read_mark(view, &current.mark_key)?.map(|mark| mark.erased_ms);
+        let user_id = UserId::new(user_id)?;
+        let slot = self.slot(&user_id);
+        if current.slot.replace(slot) != Some(slot) {
+            let marks = self.own_erasure_marks(view, slot)?.into_iter();
+            current.slot_marks = marks.map(|mark| (key::erasure_mark(slot, mark.user_hash), mark.erased_ms)).collect();
+        }
+        current.mark_key = self.own_mark_key(&user_id);
+        current.erased_ms = current.slot_marks.get(&current.mark_key).copied();
         Ok(current.erased_ms)
     }
 

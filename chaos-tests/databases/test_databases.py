@@ -265,7 +265,7 @@ class PostgresManualTests(unittest.TestCase):
         query = """
             SELECT 'tea' AS item_id, ARRAY['calm'::mood] AS categories,
                 (SELECT count(*) FROM pg_prepared_statements WHERE statement !~ '^COPY') || ' left' AS title,
-                '2026-07-15 12:00'::local_time AS published_at,
+                '2026-07-15 12:00'::local_time AS published,
                 '-infinity'::date AS available_from, 'infinity'::timestamptz AS expires_at"""
         self.run_import(query, "--time-zone=CET")
         [item] = export(self.cluster, "items")

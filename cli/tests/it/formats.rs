@@ -212,11 +212,7 @@ fn describe_variant(enum_name: &str, index: u32, variant: &Named<VariantFormat>)
 
 fn describe_fields(fields: &[Named<Format>]) -> String {
     let fields = fields.iter().filter(is_original_field);
-    let fields = fields.map(|field| match &field.value {
-        // Both layouts encode a string of bytes like a list of them.
-        Format::Bytes => format!("{}: [u8]", field.name),
-        other => format!("{}: {}", field.name, describe_type(other)),
-    });
+    let fields = fields.map(|field| format!("{}: {}", field.name, describe_type(&field.value)));
     format!(" {{ {} }}", fields.collect::<Vec<_>>().join(", "))
 }
 
@@ -226,6 +222,8 @@ fn describe_tuple(elements: &[Format]) -> String {
 
 fn describe_type(format: &Format) -> String {
     match format {
+        // `codec::byte_string` keeps the encoding of a list.
+        Format::TypeName(name) if name == "docent::byte_string" => "[u8]".to_owned(),
         Format::TypeName(name) => name.clone(),
         Format::Option(inner) => format!("Option<{}>", describe_type(inner)),
         Format::Seq(element) => format!("[{}]", describe_type(element)),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, btree_map};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -60,6 +60,7 @@ struct MultiRaftInner {
     supervisor: Supervisor,
     options: Arc<RaftOptions>,
     groups: Mutex<BTreeMap<u64, GroupEntry>>,
+    is_shut_down: AtomicBool,
     /// The snapshot stores by group and replica id. A store stays here while it is in use, which can be after its group
     /// was closed, because a snapshot build cannot be cancelled.
     snapshot_stores: Mutex<BTreeMap<(u64, u64), Weak<RaftSnapshotStore>>>,
@@ -113,6 +114,7 @@ impl MultiRaft {
             transport,
             supervisor,
             groups: Mutex::default(),
+            is_shut_down: AtomicBool::new(false),
             snapshot_stores: Mutex::default(),
             snapshot_build_permits: Arc::new(Semaphore::new(options.snapshots_in_flight_max)),
             snapshot_receive_permits: Semaphore::new(options.snapshots_in_flight_max),
@@ -160,6 +162,12 @@ impl MultiRaft {
             let open_group = self.build_group(group, replica, state_machine).await?;
             self.inner.groups.lock().insert(group, GroupEntry::Open(open_group.clone()));
             open_guard.is_opened = true;
+            // A group that outlived the shutdown would fail at its next write to the journal. An error would look like
+            // a fault, so the caller waits until the shutdown cancels its task.
+            if self.inner.is_shut_down.load(Ordering::SeqCst) {
+                self.close_group(group).await;
+                return std::future::pending().await;
+            }
             Ok(open_group.group)
         })
     }
@@ -558,9 +566,11 @@ impl MultiRaft {
         })
     }
 
-    /// Stops all groups. The journal stays open, and the caller closes it afterwards.
+    /// Stops all groups, and keeps [`Self::open_group`] from returning another. The journal stays open, and the caller
+    /// closes it afterwards.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            self.inner.is_shut_down.store(true, Ordering::SeqCst);
             let closing = self.open_groups().into_iter().map(|group| async move { self.close_group(group.id()).await });
             futures::future::join_all(closing).await;
         })

@@ -72,8 +72,9 @@ pub struct LogOutput {
     pub applied: Vec<AppliedEntry>,
     /// Number of Raft log truncations.
     pub truncations: u64,
-    /// Number of passes that have folded events, and of those among them that were their shard's first.
+    /// Number of passes that have folded events into blocks.
     pub folds: u64,
+    /// How many of them were their shard's first.
     pub first_folds: u64,
 }
 

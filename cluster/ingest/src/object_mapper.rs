@@ -539,7 +539,7 @@ fn find_key(object: &JsonObject, field: &str, synonyms: &[&[&str]]) -> Option<St
     KeyCandidates::new(object).take(field, synonyms)
 }
 
-/// Returns the warning about a key from which no field of an event is taken.
+/// Returns the warning that an import ignores this key of a JSON object.
 pub(crate) fn unused_key_warning(key: &str) -> String {
     format!("the field {key} is not used")
 }

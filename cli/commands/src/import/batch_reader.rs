@@ -45,7 +45,7 @@ impl<T> Default for SourceBatch<T> {
     }
 }
 
-/// Fills batches and hands them to the pipeline.
+/// Groups the rows of an import into batches, and queues each for sending.
 pub(super) struct BatchQueue<T> {
     batch: SourceBatch<T>,
     batch_size: usize,

@@ -19,7 +19,7 @@ const USER_BYTES: usize = 128;
 const GROUP_HEADER_BYTES: usize = 3 * size_of::<u32>();
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
-/// The resources of an [`EventSorter`].
+/// How much memory and how many temporary files an [`EventSorter`] may use, and where.
 #[derive(Clone, Debug)]
 pub struct SortLimits {
     /// The size of a run, below 4 GiB. Sorting it takes as much memory again.

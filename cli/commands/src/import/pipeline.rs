@@ -161,7 +161,7 @@ async fn run_boxed<S: ImportRecord, T: ImportRecord>(
                 warnings.record_all(completed.outcome.warnings);
                 position = position.max(completed.position);
                 sorted_count = sorted_count.max(completed.sorted_count);
-                // Once events are sorted, the lines with an outcome are no longer the first ones.
+                // Sorted events are sent by user, so the lines with an outcome need not be the first of the file.
                 if sorted_count == 0 {
                     check_not_all_rejected(&name, &counts)?;
                 }

@@ -154,7 +154,7 @@ impl<'a> TextColumn<'a> {
         Ok(())
     }
 
-    /// Searches the dictionary without unpacking it.
+    /// Returns true if the column's dictionary has `text`. It does not unpack the entries.
     pub(super) fn contains(mut self, text: &str) -> Result<bool> {
         let mut ciphertext = Vec::new();
         let wanted = if pack_pseudonym(text, &mut ciphertext) {

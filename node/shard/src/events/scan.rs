@@ -15,7 +15,7 @@ use std::ops::{ControlFlow, Range};
 /// With this many single records in the buffer, their blocks are read at once.
 const MAX_WAITING_SINGLES: usize = 1_024;
 
-/// What a scan has come to.
+/// One step of [`scan_with_events`]: some of a user's events, or a stored record of another kind.
 pub enum Scanned<'a> {
     /// A record that holds no events.
     Record {

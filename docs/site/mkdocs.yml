@@ -157,7 +157,7 @@ nav:
       - repository/chaos-tests/SCENARIOS.md
       - repository/chaos-tests/HISTORIES.md
       - Paths through the code:
-          - repository/cluster/ingest/README.md
+          - repository/node/ingest/README.md
           - repository/cli/kafka/README.md
           - repository/cli/database/README.md
           - repository/node/gateway/README.md

@@ -1,5 +1,5 @@
 //! Runs SQL queries over files and SQLite databases, and offers each result as a file to import.
-//! See `cluster/ingest/README.md#why-sql-runs-in-the-command`.
+//! See `node/ingest/README.md#why-sql-runs-in-the-command`.
 //!
 //! The files that a query names are loaded into a temporary SQLite database. It has no name on the disk, and SQLite
 //! keeps only a cache of it, of its sorts and of the indexes for its joins in memory.

@@ -4,7 +4,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { expect, test } from "vitest";
 import { nameControls } from "./hints";
 
-const READER_SOURCES = new URL("../../../../cluster/ingest/src/", import.meta.url);
+const READER_SOURCES = new URL("../../../../node/ingest/src/", import.meta.url);
 
 test("a mapping is named by its field", () => {
   expect(nameControls("override with --map timestamp=NAME or --timestamp")).toBe("override with the field “Timestamp”");

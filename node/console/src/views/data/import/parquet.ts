@@ -1,4 +1,4 @@
-// Writes the rows of a Parquet file as JSON Lines, with the values that `cluster/ingest/src/parquet/values.rs` gives.
+// Writes the rows of a Parquet file as JSON Lines, with the values that `node/ingest/src/parquet/values.rs` gives.
 
 import {
   asyncBufferFromBlob,

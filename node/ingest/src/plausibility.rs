@@ -1,4 +1,4 @@
-//! Says what the sampled events of a source mean, and whether that is plausible. See `cluster/ingest/README.md#doubts`.
+//! Says what the sampled events of a source mean, and whether that is plausible. See `node/ingest/README.md#doubts`.
 //!
 //! The command and uploads share these checks. Those that need the unused columns are in [`crate::detection`].
 

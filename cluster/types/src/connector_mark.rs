@@ -7,7 +7,7 @@
 pub const MAX_REMOVED_LINES: usize = 100_000;
 
 /// Says which connector wrote a line last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ConnectorMark {
     pub connector_id: u64,
     /// The connector's hash of the line. Unlike the event's ids, no merge and no change of owner alters it.

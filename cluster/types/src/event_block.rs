@@ -53,8 +53,20 @@ enum Numbers {
     LineKey,
     OrderedMs,
     OrderSource,
+    LineMarks,
+    ChangedMs,
+    WholeMs,
+    SettledBits,
 }
-const NUMBER_COLUMNS: usize = Numbers::OrderSource as usize + 1;
+const NUMBER_COLUMNS: usize = Numbers::SettledBits as usize + 1;
+
+/// The flags and the columns of the numbers that hold a line's marks.
+const MARK_COLUMNS: [(i64, Numbers); 4] = [
+    (flag::LINE_MARKS, Numbers::LineMarks),
+    (flag::CHANGED, Numbers::ChangedMs),
+    (flag::WHOLE, Numbers::WholeMs),
+    (flag::SETTLED, Numbers::SettledBits),
+];
 
 /// The columns of texts, whose numbers start at [`FIRST_TEXT_COLUMN`].
 #[derive(Clone, Copy)]
@@ -103,7 +115,11 @@ mod flag {
     pub(super) const ORDER_SOURCE: i64 = 1 << 24;
     pub(super) const STORE: i64 = 1 << 25;
     pub(super) const ORDER_SESSION: i64 = 1 << 26;
-    pub(super) const ALL: i64 = (1 << 27) - 1;
+    pub(super) const LINE_MARKS: i64 = 1 << 27;
+    pub(super) const CHANGED: i64 = 1 << 28;
+    pub(super) const WHOLE: i64 = 1 << 29;
+    pub(super) const SETTLED: i64 = 1 << 30;
+    pub(super) const ALL: i64 = (1 << 31) - 1;
     /// The flags of an order line's fields.
     pub(super) const ORDER: i64 = ALL & !(UNKNOWN_REVISION - 1);
 }

@@ -9,6 +9,7 @@ use crate::error::{Error, ErrorKind};
 use crate::event::Event;
 use crate::experiment::Enrollment;
 use crate::id::{EventId, UserId};
+use crate::order::ReplacedEvent;
 use crate::user::{Consent, User};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -68,6 +69,8 @@ pub enum MergeStep {
     },
     /// On the account's shard: records that [`MergeStep::EraseAlias`] is done.
     ConfirmAliasErased,
+    /// On the account's shard: takes over what imports have replaced of the visitor's events. Since format 36.
+    CopyReplaced(Vec<ReplacedEvent>),
 }
 
 impl MergeStep {
@@ -75,9 +78,10 @@ impl MergeStep {
     pub fn target<'a>(&self, link: &'a MergeLink) -> &'a UserId {
         match self {
             MergeStep::Freeze | MergeStep::Commit | MergeStep::Abort | MergeStep::EraseAlias { .. } => &link.visitor,
-            MergeStep::AcceptVisitor { .. } | MergeStep::CopyEvents { .. } | MergeStep::ConfirmAliasErased => {
-                &link.account
-            }
+            MergeStep::AcceptVisitor { .. }
+            | MergeStep::CopyEvents { .. }
+            | MergeStep::ConfirmAliasErased
+            | MergeStep::CopyReplaced(_) => &link.account,
         }
     }
 }

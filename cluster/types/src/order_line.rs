@@ -1,9 +1,10 @@
-//! What an event says about the order that it belongs to. See `docs/design/feedback-and-orders.md#order-lines`.
+//! What an event says about the order that it belongs to. See `docs/design/feedback-and-orders.md#orders`.
 
 use crate::connector_mark::ConnectorMark;
 use crate::event::Event;
 use crate::event_source::Origin;
 use crate::experiment::ORDER_ID_KEY;
+use crate::line_marks::LineMarks;
 
 /// The type of an event that undoes an order line. It is never feedback, whatever the schema declares.
 pub const CANCELLATION_TYPE: &str = "cancel";
@@ -40,6 +41,7 @@ pub struct OrderLine<Text = String> {
     /// The pseudonym of a backend's `order_id`. Imported lines have the same pseudonym as their session, so it matches
     /// the two copies of an order.
     pub order_session: Option<Text>,
+    pub marks: LineMarks,
 }
 
 /// Says how new the state of a line is.
@@ -76,6 +78,20 @@ impl<Text> OrderLine<Text> {
         self.map_texts(|_| ()) == OrderLine::default()
     }
 
+    /// Returns the source's time of the last change, in milliseconds since 1970.
+    pub fn changed_ms(&self) -> Option<i64> {
+        self.revision.and_then(Revision::time_ms).or(self.marks.changed_ms)
+    }
+
+    /// Sets that time, and keeps a connector's mark.
+    pub fn set_changed_ms(&mut self, changed_ms: Option<i64>) {
+        let has_mark = matches!(self.revision, Some(Revision::Connector(_)));
+        self.marks.changed_ms = changed_ms.filter(|_| has_mark);
+        if !has_mark {
+            self.revision = Some(changed_ms.map_or(Revision::Unknown, Revision::At));
+        }
+    }
+
     /// Borrows or copies the texts.
     pub fn map_texts<'a, Other>(&'a self, map: impl Fn(&'a Text) -> Other) -> OrderLine<Other> {
         OrderLine {
@@ -87,6 +103,7 @@ impl<Text> OrderLine<Text> {
             source: self.source,
             store: self.store.as_ref().map(&map),
             order_session: self.order_session.as_ref().map(&map),
+            marks: self.marks,
         }
     }
 }

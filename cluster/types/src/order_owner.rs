@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// How far the time of a backend's report may be from that of the order's lines, in seconds.
-pub const REPORT_WINDOW_S: u64 = 86_400;
+pub const REPORT_WINDOW_S: u64 = 36 * 3_600;
 /// With more hints than this in the window, or in one second, the number and that time identify no order.
 pub const MAX_MATCHES: usize = 32;
 

@@ -53,7 +53,16 @@ pub(crate) struct ClickCredit {
 ///
 /// An event that names a list is a click. A purchase is one only if its product had none in that list, because a shop
 /// may keep the list's id with a cart for longer than the window.
-pub(crate) fn attribute(mut events: Vec<AttributableEvent>, window: AttributionWindow) -> Vec<ClickCredit> {
+pub(crate) fn attribute(events: Vec<AttributableEvent>, window: AttributionWindow) -> Vec<ClickCredit> {
+    attribute_spans(events, window, &|_| None)
+}
+
+/// Like [`attribute`], for events that may have happened at any time from `earliest_ms` of their index to their own.
+pub(crate) fn attribute_spans(
+    mut events: Vec<AttributableEvent>,
+    window: AttributionWindow,
+    earliest_ms: &dyn Fn(usize) -> Option<i64>,
+) -> Vec<ClickCredit> {
     // Among events with the same time, clicks come first.
     events
         .sort_by_key(|event| (event.product, event.timestamp_ms, event.is_purchase, event.list.is_none(), event.list));
@@ -67,7 +76,10 @@ pub(crate) fn attribute(mut events: Vec<AttributableEvent>, window: AttributionW
                 latest_click = Some(event);
             }
             if let Some(click) = latest_click
-                && window.covers(click.timestamp_ms, event.timestamp_ms)
+                && window.covers(
+                    click.timestamp_ms,
+                    earliest_ms(event.index).unwrap_or(event.timestamp_ms).max(click.timestamp_ms),
+                )
             {
                 credits.push(ClickCredit { event: event.index, click: click.index, is_first_click });
             }

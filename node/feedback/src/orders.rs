@@ -2,15 +2,18 @@
 //!
 //! A *refund* is a cancellation or a return. It applies to the purchase of its product in the order that it names, or
 //! else to the latest earlier one that is not known to be of another order. Without a value, it refunds all of it.
-
-mod copies;
+//! Of an order that has come in several ways, only the events that its settlement has chosen take part.
 
 use crate::meaning::{ClassifiedEvent, OrderRole};
+use crate::unchosen::unchosen_lines;
 use docent_placement::hash::fingerprint;
 use docent_shard::users::early_refunds::EarlyRefunds;
+use docent_shard::users::orders::{OrderFacts, needs_settlement, settle};
+use docent_types::currency::CurrencyCode;
 use docent_types::event_record::EventRecord;
 use docent_types::experiment::{ORDER_ID_KEY, SESSION_IS_ORDER};
-use docent_types::order_line::{MAX_RETURN_FEE_SHARE, OrderSource};
+use docent_types::line_marks::Standing;
+use docent_types::order_line::MAX_RETURN_FEE_SHARE;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A refund that leaves less than this part of a price is a full one. Values are stored as `f32`, so they are rounded.
@@ -86,14 +89,12 @@ pub(crate) struct OrderEvent {
     /// The fingerprint of the item's own id, which tells the variants of a product apart.
     pub(crate) item: u64,
     pub(crate) value: Option<f32>,
-    /// The fingerprint of the event's type.
-    event_type: u64,
-    source: OrderSource,
-    /// The import that first stored the event, or 0 for a line of a connector. A later state does not change it.
-    first_import: Option<u32>,
-    is_undated: bool,
-    names_list: bool,
-    lacks_product_id: bool,
+    pub(crate) currency: Option<CurrencyCode>,
+    /// True if the source marks the line as a gift or as the part of a kit.
+    pub(crate) is_unchosen: bool,
+    facts: OrderFacts,
+    /// The earliest and the latest time at which it may have happened.
+    pub(crate) span_ms: (i64, i64),
     pub(crate) order: OrderReference,
     /// True if the whole order was refunded before this event arrived.
     pub(crate) is_refunded_early: bool,
@@ -107,16 +108,14 @@ impl OrderEvent {
         let order_session = record.order().and_then(|line| line.order_session);
         Some(OrderEvent {
             role,
-            timestamp_ms: record.timestamp_ms,
+            timestamp_ms: if event.span_ms.0 == event.span_ms.1 { event.span_ms.0 } else { record.timestamp_ms },
             item: fingerprint(record.item_id),
             // Shops set the total of a cancelled line to 0, which must not mean that nothing is cancelled.
             value: record.value.filter(|value| role != OrderRole::Cancellation || *value != 0.0),
-            event_type: fingerprint(record.event_type),
-            source: record.order_source(),
-            first_import: record.import.or_else(|| record.order()?.revision.map(|_| 0)),
-            is_undated: record.origin.is_undated,
-            names_list: record.recommendation_id.is_some(),
-            lacks_product_id: record.order().is_some_and(|line| line.lacks_product_id),
+            currency: CurrencyCode::from_context(&record.context),
+            is_unchosen: record.order().is_some_and(|line| line.marks.is_unchosen),
+            facts: OrderFacts::new(record, role == OrderRole::Purchase),
+            span_ms: event.span_ms,
             order: OrderReference::from_event(record),
             is_refunded_early: record.session_id.into_iter().chain(order_session).any(|id| early_refunds.contains(id)),
         })
@@ -131,15 +130,8 @@ impl OrderEvent {
     fn may_refund(&self, purchase: &OrderEvent) -> bool {
         // A line that has replaced its own purchase must not refund the other lines that were ordered with it.
         let is_other_line = self.order.ordered_ms.is_some_and(|ordered_ms| purchase.timestamp_ms >= ordered_ms);
-        let is_own_copy = self.order.ordered_ms.is_some()
-            && self.source != purchase.source
-            && copies::may_be_one_order(self, purchase);
+        let is_own_copy = self.order.ordered_ms.is_some() && self.facts.is_from_other_copy(&purchase.facts);
         purchase.order.is_same_order(&self.order) && !is_other_line && !is_own_copy
-    }
-
-    /// Returns false if the events may be two reports of one line, such as a `checkout` and a `purchase`.
-    fn is_reported_like(&self, other: &OrderEvent) -> bool {
-        self.source == other.source && self.event_type == other.event_type
     }
 }
 
@@ -161,19 +153,53 @@ impl UserOrders {
 
     /// Returns true if there is a refund, or an order that has come in several ways.
     pub(crate) fn has_refunds(&self) -> bool {
-        self.0.iter().any(|(_, event)| event.role != OrderRole::Purchase || event.is_refunded_early)
-            || copies::has_copies(&self.0)
+        let is_plain = |event: &OrderEvent| {
+            event.role == OrderRole::Purchase && !event.is_refunded_early && event.facts.marks.standing.is_none()
+        };
+        !self.0.iter().all(|(_, event)| is_plain(event)) || !self.unsettled_orders().is_empty()
     }
 
-    /// Applies the refunds, and leaves one copy of each line. `product_of` returns a number that the events of one
+    /// Returns the positions of the events of each order that its shard has not settled. That takes the schema for a
+    /// type such as `checkout`, the catalog for variants, and a migration for the lines of format 35.
+    fn unsettled_orders(&self) -> Vec<Vec<usize>> {
+        let facts = |position: &usize| &self.0[*position].1.facts;
+        if !needs_settlement(self.0.iter().map(|(_, event)| &event.facts)) {
+            return Vec::new();
+        }
+        let mut positions = Vec::from_iter((0..self.0.len()).filter(|position| facts(position).number.is_some()));
+        positions.sort_by_key(|position| facts(position).number);
+        let orders = positions.chunk_by(|a, b| facts(a).number == facts(b).number).filter(|order| {
+            order.iter().any(|position| facts(position).marks.standing.is_none())
+                && needs_settlement(order.iter().map(facts))
+        });
+        orders.map(<[usize]>::to_vec).collect()
+    }
+
+    /// Returns the events with their standings and their settled amounts.
+    fn settled(&self, product_of: &dyn Fn(usize) -> u64) -> Vec<(usize, OrderEvent)> {
+        let mut events = self.0.clone();
+        for order in self.unsettled_orders() {
+            let facts = Vec::from_iter(order.iter().map(|&position| self.0[position].1.facts));
+            let (standings, _) = settle(&facts, Some(&|index| product_of(self.0[order[index]].0)));
+            for (&position, standing) in order.iter().zip(standings) {
+                events[position].1.facts.marks.standing = Some(standing);
+            }
+        }
+        events.iter_mut().for_each(|(_, event)| event.value = event.facts.marks.amount(event.value));
+        events
+    }
+
+    /// Applies the refunds to the events that count. `product_of` returns a number that the events of one
     /// product share, and is called only if [`Self::has_refunds`]. The order of arrival does not matter.
     pub(crate) fn match_refunds(&self, product_of: &dyn Fn(usize) -> u64) -> RefundEffects {
         let mut effects = RefundEffects::default();
         if !self.has_refunds() {
+            effects.void_unchosen(unchosen_lines(&self.0));
             return effects;
         }
-        let mut events = Vec::with_capacity(self.0.len());
-        for (index, event) in &self.0 {
+        let mut settled = self.settled(product_of);
+        let mut events = Vec::with_capacity(settled.len());
+        for (index, event) in settled.iter().filter(|(_, event)| !event.facts.marks.is_for_order) {
             events.push(ProductOrderEvent { product: product_of(*index), index: *index, event });
         }
         events.sort_by_key(|ProductOrderEvent { product, event, .. }| {
@@ -184,10 +210,15 @@ impl UserOrders {
         for product_events in events.chunk_by(|a, b| a.product == b.product) {
             effects.add_product(product_events, &mut lines, &mut returns);
         }
-        copies::count_once(&mut lines);
+        for (index, refund) in settled.iter().filter(|(_, event)| event.facts.marks.is_for_order) {
+            effects.void_events.insert(*index);
+            if !refund.facts.marks.is_void() {
+                refund_order(&mut lines, refund);
+            }
+        }
 
         let mut kept_products = BTreeSet::new();
-        for line in lines.iter().filter(|line| line.event.role == OrderRole::Purchase) {
+        for line in &lines {
             if line.is_kept && !line.is_return_fee() {
                 kept_products.insert(line.product);
             } else {
@@ -204,6 +235,8 @@ impl UserOrders {
                 effects.returned_products.insert(product);
             }
         }
+        settled.retain(|(_, event)| event.facts.marks.standing != Some(Standing::Copy));
+        effects.void_unchosen(unchosen_lines(&settled));
         effects
     }
 }
@@ -237,6 +270,17 @@ impl RefundEffects {
         (!self.void_events.contains(&index)).then_some(value)
     }
 
+    /// Makes lines that nobody chose no feedback. They remain sales if something was paid for them.
+    fn void_unchosen(&mut self, lines: Vec<&(usize, OrderEvent)>) {
+        for (index, line) in lines {
+            match self.net_value(*index, line.amount().unwrap_or(0.0)).filter(|value| *value > 0.0) {
+                Some(value) => self.net_values.insert(*index, value),
+                None => self.net_values.remove(index),
+            };
+            self.void_events.insert(*index);
+        }
+    }
+
     /// Applies the refunds among the chronological events of one product. It adds the product's order lines to `lines`,
     /// and to `returns` the refunds that speak against it unless something was kept.
     fn add_product<'e>(
@@ -249,12 +293,15 @@ impl RefundEffects {
         let mut refunds = Vec::new();
         let mut cancelled = CancelledLines::default();
         for entry in events {
-            if entry.event.role == OrderRole::Purchase {
+            if entry.event.facts.marks.is_void() {
+                self.void_events.insert(entry.index);
+            } else if entry.event.role == OrderRole::Purchase {
                 purchases.push(PurchaseBalance::new(entry));
             } else {
                 refunds.push(entry);
             }
-            if entry.event.role == OrderRole::Cancellation || entry.event.is_refunded_early {
+            let is_cancellation = entry.event.role == OrderRole::Cancellation && !entry.event.facts.marks.is_replaced;
+            if is_cancellation || entry.event.is_refunded_early {
                 cancelled.add(entry.event);
             }
         }
@@ -276,9 +323,6 @@ impl RefundEffects {
 
         lines.append(&mut purchases);
         for refund in refunds {
-            if refund.event.order.ordered_ms.is_some() {
-                lines.push(PurchaseBalance::new(refund));
-            }
             let is_repayment = cancelled.is_repaid_by(refund.event, without_purchase.contains(&refund.index));
             if refund.event.role == OrderRole::Cancellation || is_repayment {
                 self.void_events.insert(refund.index);
@@ -306,35 +350,25 @@ impl CancelledLines {
     }
 }
 
-/// A purchase, or a refund that has replaced its own purchase, and how much of it was refunded.
+/// A purchase, and how much of it was refunded.
 struct PurchaseBalance<'a> {
     index: usize,
     product: u64,
     event: &'a OrderEvent,
     price: f64,
     refunded: f64,
-    /// False once it is refunded in full, or another copy counts instead.
+    /// False once it is refunded in full.
     is_kept: bool,
     has_return: bool,
-    /// The source and the amount of the latest refund.
-    last_refund: Option<(OrderSource, f64)>,
 }
 
 impl<'a> PurchaseBalance<'a> {
     fn new(entry: &ProductOrderEvent<'a>) -> PurchaseBalance<'a> {
         let ProductOrderEvent { product, index, event } = *entry;
         let price = event.amount().unwrap_or(0.0);
-        let mut balance = PurchaseBalance {
-            index,
-            product,
-            event,
-            price,
-            refunded: 0.0,
-            is_kept: true,
-            has_return: false,
-            last_refund: None,
-        };
-        if event.is_refunded_early || event.role != OrderRole::Purchase {
+        let mut balance =
+            PurchaseBalance { index, product, event, price, refunded: 0.0, is_kept: true, has_return: false };
+        if event.is_refunded_early {
             balance.refund(None);
         }
         balance
@@ -349,14 +383,10 @@ impl<'a> PurchaseBalance<'a> {
         self.has_return && self.net_value() < self.price * (MAX_RETURN_FEE_SHARE - FULL_REFUND_TOLERANCE)
     }
 
-    /// Deducts a refund, unless another source has reported it. Returns the part that exceeds the balance.
-    fn apply(&mut self, refund: &OrderEvent) -> f64 {
-        if self.last_refund.is_some_and(|(source, amount)| source != refund.source && Some(amount) == refund.amount()) {
-            return 0.0;
-        }
-        self.last_refund = refund.amount().map(|amount| (refund.source, amount));
+    /// Deducts `amount` of a refund. Returns the part that exceeds the balance.
+    fn apply(&mut self, refund: &OrderEvent, amount: Option<f64>) -> f64 {
         self.has_return |= refund.role == OrderRole::Return;
-        self.refund(refund.amount())
+        self.refund(amount)
     }
 
     /// Refunds `amount`, or else the whole price. Returns the part of the amount that exceeds the balance.
@@ -373,35 +403,35 @@ impl<'a> PurchaseBalance<'a> {
 fn refund_named_order(purchases: &mut [PurchaseBalance<'_>], refund: &OrderEvent) -> bool {
     let nearby = nearby_purchases(purchases, refund).iter_mut();
     let mut lines = Vec::from_iter(nearby.filter(|purchase| refund.may_refund(purchase.event)));
-    let has_lines = !lines.is_empty();
-    // A source refunds its own copy of the order. Another one may have other prices, or be net of this refund already.
-    if lines.iter().any(|line| line.event.source == refund.source) {
-        lines.retain(|line| [refund.source, OrderSource::Browser].contains(&line.event.source));
-    }
-    while let Some(refunded) = refund_best_line(&mut lines, refund) {
-        // Another report of the same line would otherwise look like a second unit that was kept.
-        lines.retain(|line| line.event.item == refunded.item && !line.event.is_reported_like(refunded));
-    }
-    has_lines
-}
-
-/// Deducts a refund from that of an order's `lines` which fits it best, and returns that line.
-fn refund_best_line<'e>(lines: &mut [&mut PurchaseBalance<'e>], refund: &OrderEvent) -> Option<&'e OrderEvent> {
     // An order may have several variants of a product. If the refund names none of them, prices tell them apart.
     let best = lines.iter_mut().max_by_key(|line| {
         let has_same_item = line.event.item == refund.item;
         let has_same_price = line.event.amount() == refund.amount();
         (has_same_item, line.is_kept, line.event.timestamp_ms <= refund.timestamp_ms, has_same_price)
-    })?;
-    let refunded = best.event;
+    });
+    let Some(best) = best else { return false };
     // One refund may cover several lines of the same item.
-    let mut excess = best.apply(refund);
+    let mut excess = best.apply(refund, refund.amount());
     for line in lines {
-        if excess > 0.0 && line.event.item == refund.item && line.event.is_reported_like(refunded) {
+        if excess > 0.0 && line.event.item == refund.item {
             excess = line.refund(Some(excess));
         }
     }
-    Some(refunded)
+    true
+}
+
+/// Shares the refund of a whole order among its lines, in proportion to what is left of them.
+fn refund_order(purchases: &mut [PurchaseBalance<'_>], refund: &OrderEvent) {
+    let of_order = purchases.iter_mut().filter(|line| line.is_kept && line.event.order.is_same_order(&refund.order));
+    let lines = Vec::from_iter(of_order);
+    let balance: f64 = lines.iter().map(|line| line.net_value()).sum();
+    let share = refund.amount().map(|amount| amount / balance).filter(|share| *share < 1.0 - FULL_REFUND_TOLERANCE);
+    // An amount cannot be deducted from an order without prices.
+    if balance > 0.0 || refund.amount().is_none() {
+        for line in lines.into_iter().filter(|line| share.is_none() || line.price > 0.0) {
+            line.apply(refund, share.map(|share| share * line.net_value()));
+        }
+    }
 }
 
 /// Deducts a refund from the latest earlier purchase that may be its own. Returns false if there is none.
@@ -412,7 +442,7 @@ fn refund_latest_purchase(purchases: &mut [PurchaseBalance<'_>], refund: &OrderE
     });
     // Of several maxima, this returns the last.
     let Some(latest) = eligible.max_by_key(|purchase| purchase.event.item == refund.item) else { return false };
-    latest.apply(refund);
+    latest.apply(refund, refund.amount());
     true
 }
 

@@ -9,7 +9,8 @@ use docent_runtime::threads::block_in_place_if;
 use docent_types::Result;
 use docent_types::append::EventBatch;
 use docent_types::command::{UserCommand, UserOutcome};
-use docent_types::event::{Event, EventOutcome};
+use docent_types::event::EventOutcome;
+use docent_types::order::{Order, OrderOutcome};
 use std::collections::BTreeMap;
 
 /// The number of events whose users may be looked up on the serving thread.
@@ -58,6 +59,7 @@ impl RejectedEvents {
             UserCommand::Append { events, .. }
             | UserCommand::ReplaceEvents { events }
             | UserCommand::ImportEvents { events } => *events = self.without_rejected(std::mem::take(events)),
+            UserCommand::WriteOrders(orders) => *orders = self.without_rejected(std::mem::take(orders)),
             UserCommand::Idempotent { idempotency_key, command, .. } => {
                 *idempotency_key = self.key_of_remainder(*idempotency_key);
                 self.remove_from(command)?;
@@ -70,7 +72,7 @@ impl RejectedEvents {
         Ok(())
     }
 
-    fn without_rejected(&self, events: Vec<Event>) -> Vec<Event> {
+    fn without_rejected<T>(&self, events: Vec<T>) -> Vec<T> {
         let kept = events.into_iter().enumerate().filter(|(index, _)| !self.0.contains_key(index));
         kept.map(|(_, event)| event).collect()
     }
@@ -89,24 +91,40 @@ impl RejectedEvents {
     }
 
     /// Turns the outcome of the shortened append into that of the original one.
-    pub(crate) fn insert_into(self, outcome: UserOutcome) -> UserOutcome {
-        let mut applied = match outcome {
-            UserOutcome::Events(applied) if !self.0.is_empty() => applied.into_iter(),
-            other => return other,
-        };
+    /// `orders` is the result of [`Self::orders_in`].
+    pub(crate) fn insert_into(self, outcome: UserOutcome, orders: &[Order]) -> UserOutcome {
+        match outcome {
+            outcome if self.0.is_empty() => outcome,
+            UserOutcome::Events(applied) => UserOutcome::Events(self.interleave(applied, |_, rejection| rejection)),
+            UserOutcome::Orders(applied) => UserOutcome::Orders(
+                self.interleave(applied, |place, reason| OrderOutcome::refused(&orders[place], reason)),
+            ),
+            other => other,
+        }
+    }
+
+    /// Returns the rejected readings of the command in which they were found, if it writes orders.
+    pub(crate) fn orders_in(&self, command: &UserCommand) -> Vec<Order> {
+        let UserCommand::WriteOrders(orders) = command.innermost() else { return Vec::new() };
+        self.0.keys().filter_map(|&index| orders.get(index)).cloned().collect()
+    }
+
+    fn interleave<T>(self, applied: Vec<T>, reject: impl Fn(usize, EventOutcome) -> T) -> Vec<T> {
+        let mut applied = applied.into_iter();
         let mut outcomes = Vec::with_capacity(applied.len() + self.0.len());
-        for (index, rejection) in self.0 {
+        for (place, (index, rejection)) in self.0.into_iter().enumerate() {
             outcomes.extend(applied.by_ref().take(index - outcomes.len()));
-            outcomes.push(rejection);
+            outcomes.push(reject(place, rejection));
         }
         outcomes.extend(applied);
-        UserOutcome::Events(outcomes)
+        outcomes
     }
 }
 
 fn appended_event_count(command: &UserCommand) -> usize {
     match command.innermost() {
         UserCommand::AppendEvents { events, .. } => events.event_count(),
+        UserCommand::WriteOrders(orders) => orders.len(),
         UserCommand::Append { events, .. }
         | UserCommand::ReplaceEvents { events }
         | UserCommand::ImportEvents { events } => events.len(),

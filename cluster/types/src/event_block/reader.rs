@@ -8,6 +8,7 @@ use crate::error::Result;
 use crate::event::{EventKind, Impression};
 use crate::event_record::{EventRecord, EventSequence};
 use crate::event_source::{BrowserMark, LaterImports, Origin};
+use crate::line_marks::LineMarks;
 use crate::order_line::{OrderLine, OrderSource, Removal, Revision};
 use std::ops::Range;
 
@@ -179,6 +180,10 @@ impl<'a> BlockEvents<'a> {
     }
 
     fn read_order_line(&mut self) -> Result<OrderLine<&'a str>> {
+        let mut marks = [None; 4];
+        for (number, (flag, column)) in marks.iter_mut().zip(super::MARK_COLUMNS) {
+            *number = self.optional_number(flag, column)?;
+        }
         let mut line = OrderLine {
             revision: self.optional_number(flag::REVISION, Numbers::RevisionMs)?.map(Revision::At),
             removal: self.has(flag::REMOVED).then_some(Removal::Deleted),
@@ -188,6 +193,7 @@ impl<'a> BlockEvents<'a> {
             source: None,
             store: self.optional_text(flag::STORE, Texts::Store)?,
             order_session: self.optional_text(flag::ORDER_SESSION, Texts::Session)?,
+            marks: LineMarks::from_numbers(marks),
         };
         if self.has(flag::UNKNOWN_REVISION) {
             line.revision = Some(Revision::Unknown);

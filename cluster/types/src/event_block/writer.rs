@@ -79,6 +79,9 @@ impl<'a> BlockWriter<'a> {
         self.number(flag::ORDER_SOURCE, Numbers::OrderSource, line.source.map(|source| source as i64));
         self.text(flag::STORE, Texts::Store, line.store);
         self.text(flag::ORDER_SESSION, Texts::Session, line.order_session);
+        for ((flag, column), number) in super::MARK_COLUMNS.into_iter().zip(line.marks.to_numbers()) {
+            self.number(flag, column, number);
+        }
     }
 
     /// Writes the fields in which the impressions of a list can differ, and the flags.

@@ -8,6 +8,7 @@ use crate::connector_mark::ConnectorMark;
 use crate::event::{Event, EventKind};
 use crate::event_record::EventRecord;
 use crate::event_source::{BROWSER_SOURCE, BrowserMark, Origin};
+use crate::line_marks::LineMarks;
 use crate::order_line::{OrderLine, OrderSource, Removal, Revision};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -30,6 +31,9 @@ pub const ORDERED_MS_KEY: &str = "docent.ordered_ms";
 pub const PRODUCT_KEY: &str = "docent.product";
 /// See [`OrderLine::lacks_product_id`].
 pub const NO_PRODUCT_ID_KEY: &str = "docent.no_product_id";
+/// See [`OrderLine::marks`]. The value is up to four hexadecimal numbers, separated by commas.
+pub const MARKS_KEY: &str = "docent.line";
+
 /// See [`OrderLine::source`].
 pub const ORDER_SOURCE_KEY: &str = "docent.order_source";
 /// See [`OrderLine::store`].
@@ -40,9 +44,10 @@ pub const ORDER_SESSION_KEY: &str = "docent.order_session";
 pub const VISITOR_KEY: &str = "docent.visitor";
 
 /// The keys that have a field, in the order of a context.
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 12] = [
     BROWSER_MARK_KEY,
     LATER_IMPORTS_KEY,
+    MARKS_KEY,
     NO_PRODUCT_ID_KEY,
     ORDER_SESSION_KEY,
     ORDER_SOURCE_KEY,
@@ -99,6 +104,16 @@ fn format_revision(revision: Revision) -> String {
     }
 }
 
+fn parse_marks(text: &str) -> LineMarks {
+    let mut numbers = text.split(',').map(|number| u64::from_str_radix(number, 16).ok().map(|number| number as i64));
+    LineMarks::from_numbers(std::array::from_fn(|_| numbers.next().flatten()))
+}
+
+fn format_marks(marks: LineMarks) -> String {
+    let numbers = marks.to_numbers().map(|number| number.map(|number| format!("{number:x}")).unwrap_or_default());
+    numbers.join(",").trim_end_matches(',').to_owned()
+}
+
 /// The fields that the reserved keys stand for.
 #[derive(Default)]
 pub(super) struct ReservedFields<'a> {
@@ -127,6 +142,7 @@ impl<'a> ReservedFields<'a> {
             ORDER_SOURCE_KEY => {
                 line.source = SOURCE_NAMES.iter().position(|name| *name == value).map(|at| OrderSource::STATED[at]);
             }
+            MARKS_KEY => line.marks = parse_marks(value),
             STORE_KEY => line.store = Some(value),
             ORDER_SESSION_KEY => line.order_session = Some(value),
             _ => return false,
@@ -153,6 +169,7 @@ impl<'a> ReservedFields<'a> {
             PRODUCT_KEY => line.product.map(Into::into),
             NO_PRODUCT_ID_KEY => line.lacks_product_id.then_some("1".into()),
             ORDER_SOURCE_KEY => line.source.and_then(source_name).map(Into::into),
+            MARKS_KEY => (line.marks != LineMarks::default()).then(|| format_marks(line.marks).into()),
             STORE_KEY => line.store.map(Into::into),
             ORDER_SESSION_KEY => line.order_session.map(Into::into),
             _ => None,
@@ -247,6 +264,8 @@ pub fn client_context<'a>(event: &EventRecord<'a>) -> Vec<(&'a str, Cow<'a, str>
         EventRecord { origin: Origin { is_undated: event.origin.is_undated, ..Origin::default() }, ..event.clone() };
     shown.kind.change_order(|line| {
         line.order_session = None;
+        // A cluster that imports the event settles its order again.
+        line.marks.standing = None;
         // A connector's mark is a hash of plain ids, which a pseudonymous export must not have.
         if matches!(line.revision, Some(Revision::Connector(_))) {
             line.revision = Some(Revision::Unknown);

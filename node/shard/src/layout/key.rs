@@ -83,6 +83,10 @@ pub enum RecordKind {
     OrderHint = 38,
     /// Shard-wide: the placement keys of the clusters whose hints of orders were imported. Since format 36.
     ImportedPlacementKeys = 39,
+    /// The states of an event that imports have replaced. Its id follows the user id in the key. Since format 36.
+    ReplacedEvent = 40,
+    /// The amounts of an erased order, by a hash of its owner and its number. Since format 36.
+    ErasedOrder = 41,
     /// Shard-wide: the number of events that a user shard has ever accepted.
     IngestCount = 48,
     /// Shard-wide: a user shard's phase in a split, and what it has inherited from its parent.
@@ -141,6 +145,8 @@ impl RecordKind {
             Results,
             OrderHint,
             ImportedPlacementKeys,
+            ReplacedEvent,
+            ErasedOrder,
             IngestCount,
             UserSplit,
             Purge,

@@ -12,6 +12,7 @@
 
 use crate::events::{EventMerger, Scanned, for_each_stored_record, split_event_key};
 use crate::layout::key::{self, RecordKind};
+use crate::lifecycle::restore::BackupValue;
 use crate::state::view::StateView;
 use docent_placement::impressions::for_each_event_by_id;
 use docent_types::error::Result;
@@ -46,6 +47,7 @@ impl ContentHashChain {
             | RecordKind::Blocks
             | RecordKind::Enrollments
             | RecordKind::UserVector
+            | RecordKind::ReplacedEvent
             | RecordKind::Item
             | RecordKind::Erased
             | RecordKind::Deleted
@@ -59,7 +61,7 @@ impl ContentHashChain {
                 for_each_stored_record(suffix, value, |record| self.add_event(user_prefix, record, &mut buffer))?;
             }
             // Backups contain these totals, but queries change them although no client has written anything.
-            RecordKind::Results => {}
+            RecordKind::Results | RecordKind::ErasedOrder => {}
             // Backups contain these too, but the same events can have different hints.
             RecordKind::OrderHint | RecordKind::ImportedPlacementKeys => {}
             // Backups do not contain these records.
@@ -111,13 +113,15 @@ impl ContentHashChain {
         Ok(())
     }
 
+    fn add_events(&mut self, user_prefix: &[u8], records: &[EventRecord<'_>]) -> Result<()> {
+        let mut buffer = Vec::new();
+        records.iter().try_for_each(|record| self.add_event(user_prefix, record, &mut buffer))
+    }
+
     fn add_scanned(&mut self, scanned: Scanned<'_>) -> Result<ControlFlow<()>> {
         match scanned {
             Scanned::Record { key, value } => self.add(key, value)?,
-            Scanned::Events(run) => {
-                let mut buffer = Vec::new();
-                run.records.iter().try_for_each(|record| self.add_event(run.user_prefix, record, &mut buffer))?;
-            }
+            Scanned::Events(run) => self.add_events(run.user_prefix, run.records)?,
         }
         Ok(ControlFlow::Continue(()))
     }
@@ -146,8 +150,13 @@ impl DigestBuilder {
     }
 
     /// Like [`Self::add`], but leaves the record out of the state digest, which a backup does not store.
-    pub fn add_content(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        self.content.add(key, value)
+    pub fn add_content(&mut self, key: &[u8], value: BackupValue<'_>) -> Result<()> {
+        match value {
+            BackupValue::Stored(value) => self.content.add(key, value),
+            BackupValue::Events(records) => {
+                self.content.add_events(split_event_key(key).ok_or_else(key::malformed_key)?.0, records)
+            }
+        }
     }
 
     /// Returns the digest of the records added so far.

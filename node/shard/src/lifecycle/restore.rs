@@ -15,6 +15,7 @@ use docent_types::backup::{RestoreId, restored_backup_id};
 use docent_types::command::{RestoreChunk, RestoreEnd, RestoreOutcome};
 use docent_types::error::Result;
 use docent_types::event::validate_name;
+use docent_types::event_record::EventRecord;
 use docent_types::{ItemId, Keyspace, UserId};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
@@ -95,8 +96,16 @@ fn is_empty(view: &dyn StateView) -> Result<bool> {
     Ok(is_empty)
 }
 
-/// Called for each record of a page.
-pub type BackupRecordVisitor<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
+/// The value of a record of a page.
+#[derive(Clone, Copy)]
+pub enum BackupValue<'a> {
+    Stored(&'a [u8]),
+    /// The events of a block, which have been decoded already.
+    Events(&'a [EventRecord<'a>]),
+}
+
+/// Called with the key and the value of each record of a page.
+pub type BackupRecordVisitor<'v> = &'v mut dyn FnMut(&[u8], BackupValue<'_>) -> Result<()>;
 
 /// One page of a shard's records, for a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -119,7 +128,7 @@ pub fn read_backup_page(
 ) -> Result<BackupPage> {
     let mut page = BackupPage::default();
     let mut last_key = Vec::new();
-    let mut add_record = |key: &[u8], value: &[u8]| {
+    let mut add_record = |key: &[u8], value: &[u8], events: Option<&[EventRecord<'_>]>| {
         if key::parse(key).is_some_and(|parsed| is_excluded_from_backup(parsed.kind)) {
             return Ok(ControlFlow::Continue(()));
         }
@@ -127,19 +136,22 @@ pub fn read_backup_page(
             page.last_key = Some(std::mem::take(&mut last_key));
             return Ok(ControlFlow::Break(()));
         }
-        visit(key, value)?;
+        visit(key, events.map_or(BackupValue::Stored(value), BackupValue::Events))?;
         write_frame(&mut page.records, key, value);
         key.clone_into(&mut last_key);
         Ok(ControlFlow::Continue(()))
     };
     if read_fold_state(view)?.is_none() {
-        view.scan(&after.map_or_else(Vec::new, key::next_key), None, &mut add_record)?;
+        view.scan(&after.map_or_else(Vec::new, key::next_key), None, &mut |key, value| add_record(key, value, None))?;
     } else {
         scan_with_events(view, &after.map_or_else(Vec::new, place_after), None, &mut |scanned| match scanned {
-            Scanned::Record { key, value } => add_record(key, value),
+            Scanned::Record { key, value } => add_record(key, value, None),
             Scanned::Events(run) => {
+                let mut later_events = run.records;
                 for (last_id, block) in run.blocks() {
-                    if add_record(&block_key(run.user_prefix, last_id.as_bytes()), &block)?.is_break() {
+                    let events =
+                        later_events.split_off(..later_events.partition_point(|event| event.event_id <= last_id));
+                    if add_record(&block_key(run.user_prefix, last_id.as_bytes()), &block, events)?.is_break() {
                         return Ok(ControlFlow::Break(()));
                     }
                 }
@@ -168,7 +180,9 @@ fn is_excluded_from_backup(kind: RecordKind) -> bool {
         // A restored experiment counts its results from the enrollments.
         Enrollments => false,
         // These totals cannot be derived from the events.
-        Results => false,
+        Results | ErasedOrder => false,
+        // An import can be undone after a restore.
+        ReplacedEvent => false,
         // Only these lead from an erased order to the mark of its owner.
         OrderHint | ImportedPlacementKeys => false,
         // These records are not needed, because a backup is taken when no merge or erasure is in progress.
@@ -358,7 +372,7 @@ fn is_valid_record<Target: RestoreTarget>(hasher: SlotHasher, key: &[u8], value:
         return key == key::imported_placement_keys() && Target::is_valid_value(&parsed, value);
     }
     let has_namespace = key.starts_with(&key::prefix(parsed.slot, parsed.kind));
-    if matches!(parsed.kind, RecordKind::Results | RecordKind::OrderHint) {
+    if matches!(parsed.kind, RecordKind::Results | RecordKind::OrderHint | RecordKind::ErasedOrder) {
         return has_namespace && Target::is_valid_value(&parsed, value);
     }
     has_namespace && has_valid_slot_and_suffix(hasher, &parsed) && Target::is_valid_value(&parsed, value)
@@ -378,7 +392,7 @@ fn has_valid_slot_and_suffix(hasher: SlotHasher, parsed: &key::ParsedKey<'_>) ->
                 Keyspace::Users => UserId::new(&*id).is_ok(),
                 Keyspace::Items => ItemId::new(&*id).is_ok(),
             };
-            let is_valid_rest = if kind == RecordKind::Event {
+            let is_valid_rest = if matches!(kind, RecordKind::Event | RecordKind::ReplacedEvent) {
                 // The rest is compared with the ids in the value.
                 true
             } else if kind == RecordKind::UserVector {

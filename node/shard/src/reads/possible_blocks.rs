@@ -31,7 +31,7 @@ impl UserShard {
         let mut tx = Transaction::new(view);
         for (log_index, command) in pending {
             // Skip these commands, which make up most of the log and affect neither blocks nor merges.
-            if matches!(command.innermost(), UserCommand::AppendEvents { .. })
+            if matches!(command.innermost(), UserCommand::AppendEvents { .. } | UserCommand::WriteOrders(_))
                 || matches!(
                     command,
                     UserCommand::Append { .. }

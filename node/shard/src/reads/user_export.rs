@@ -84,7 +84,9 @@ mod tests {
             // These hold only short hashes and times, until the next writes displace them.
             UserWriteTimes | ItemWriteTimes => false,
             // These hold only hashes of an order and its user.
-            OrderHint => false,
+            OrderHint | ErasedOrder => false,
+            // These are earlier states of the exported events, which only an undo reads.
+            ReplacedEvent => false,
             // These belong to item shards.
             Item | ItemLineage | Deleted | ItemWriteOutcome | ItemWriteExpiry | ImportUndo | StoreRow | ItemSplit => {
                 false
@@ -149,8 +151,7 @@ mod tests {
             prediction: None,
             context: Default::default(),
         };
-        let enrollment =
-            Enrollment { experiment: ExperimentId(1), arm: 1, enrolled_ms: 20, earlier_outcome: Default::default() };
+        let enrollment = Enrollment { experiment: ExperimentId(1), arm: 1, enrolled_ms: 20, ..Default::default() };
         apply(&mut view, UserCommand::Enroll { user_id: person(), enrollment });
         let users = shard().user(&view, &person()).unwrap().map(|user| User { last_erased_ms: None, ..user });
         apply(&mut view, UserCommand::ImportUsers { users: users.into_iter().collect(), restore_deleted: true });

@@ -1,6 +1,7 @@
 //! Stores the events of an append, user by user, and decides the outcome of each.
 
 use crate::ApplyEffects;
+use crate::events::fold_state::read_fold_state;
 use crate::events::{EventEditor, EventSlot, Placement};
 use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{BrowserUsage, UserRecord, decode, encode};
@@ -9,6 +10,7 @@ use crate::users::append_command::{AppendedEvent, Dating};
 use crate::users::erasure::UserErasures;
 use crate::users::impressions::{ReportOutcome, add_impressions};
 use crate::users::order_lines::LineState;
+use crate::users::orders::settled_number;
 use crate::users::purge;
 use crate::users::state_machine::UserShard;
 use docent_types::append::{AppendPolicy, Comparison};
@@ -18,9 +20,10 @@ use docent_types::event_block::BlockWriter;
 use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::legacy::reserved_keys::has_empty_revision;
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
+use docent_types::order_line::Removal;
 use docent_types::packed_impressions::packed_record_id;
-use docent_types::{Keyspace, Result, UserId};
-use std::collections::BTreeMap;
+use docent_types::{Result, UserId};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// So many events of one user come in bulk, as do all events of an import. All replicas must use the same value.
@@ -73,8 +76,7 @@ impl UserShard {
             start += run.len();
         }
         if runs_by_user.len() >= MIN_USERS_TO_PREFETCH {
-            let import_slots = events[0].record.import.map(|import| key::import_slots(Keyspace::Users, import));
-            tx.prefetch([key::fold_state(), key::imported_erasure_keys()].into_iter().chain(import_slots))?;
+            tx.prefetch([key::fold_state(), key::imported_erasure_keys()])?;
         }
         let mut append = Append {
             shard: self,
@@ -123,12 +125,34 @@ impl Append<'_, '_> {
             has_deleted_impression: false,
         };
         let earlier_usage = append.user.browser_usage;
+        let mut replaced = Vec::new();
+        let mut deleted_lines = Vec::new();
+        let mut order_numbers = BTreeSet::new();
         for &offset in offsets {
             let sequence = EventSequence { log_index: self.log_index, offset: offset as u32 };
+            let record = &events[offset].record;
+            let may_replace = self.policy == AppendPolicy::Replace && is_known && !record.is_list();
+            let before = if may_replace { append.editor.slot(record.event_id)?.get().cloned() } else { None };
             self.outcomes[offset] = append.store(&events[offset], sequence)?;
+            if self.outcomes[offset] == EventOutcome::Accepted {
+                let of_orders = before.iter().chain([record]).filter(|event| event.order().is_some());
+                order_numbers.extend(of_orders.filter_map(settled_number));
+                let is_deletion = record.order().is_some_and(|line| line.removal == Some(Removal::Deleted));
+                deleted_lines.extend(before.clone().filter(|_| is_deletion));
+                replaced.extend(before.map(|before| (record.import, before)));
+            }
         }
 
         append.editor.commit(tx)?;
+        if !replaced.is_empty() && read_fold_state(tx)?.is_some() {
+            replaced.iter().try_for_each(|(import, before)| shard.note_replacement(tx, user_id, *import, before))?;
+            if !deleted_lines.is_empty() {
+                shard.withdraw_copies(tx, user_id, replaced[0].0, &deleted_lines)?;
+            }
+        }
+        if !order_numbers.is_empty() && shard.settle_orders(tx, user_id, &|number| order_numbers.contains(number))? {
+            self.effects.has_only_added_events = false;
+        }
         purge::record_removal(tx, append.has_corrections || append.has_deleted_impression, &UserOutcome::Done)?;
         // The record is created with the first accepted event, so that a rejected event does not create a user.
         if append.is_record_changed || (append.is_changed && !is_known) {

@@ -61,6 +61,7 @@ impl UserShard {
             UserCommand::Merge { link, step: step @ (MergeStep::Freeze | MergeStep::AcceptVisitor { .. }) } => {
                 BTreeSet::from([step.target(link)])
             }
+            UserCommand::WriteOrders(orders) => orders.iter().map(|order| &order.owner).collect(),
             UserCommand::RefundOrder { user_id, .. } => BTreeSet::from([user_id]),
             _ => return Ok(false),
         };

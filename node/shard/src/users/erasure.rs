@@ -253,6 +253,7 @@ impl UserShard {
             Ok(())
         })?;
         stored.delete_all(tx)?;
+        tx.delete_prefix(&self.key(RecordKind::ReplacedEvent, user_id))?;
         events.sort_unstable();
 
         let mut newest_id_hashes = Vec::new();

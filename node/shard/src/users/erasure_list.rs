@@ -148,6 +148,7 @@ impl UserShard {
                 | RecordKind::Event
                 | RecordKind::Enrollments
                 | RecordKind::UserVector
+                | RecordKind::ReplacedEvent
         ) {
             return Ok(None);
         }

@@ -11,6 +11,7 @@ use crate::state::view::{StateView, Transaction};
 use crate::users::append_command::{AppendedEvent, Dating};
 use crate::users::impressions::{EventLocation, delete_located};
 use crate::users::order_lines::LineState;
+use crate::users::orders::settled_number;
 use crate::users::state_machine::UserShard;
 use docent_placement::impressions::for_each_event_by_id;
 use docent_types::command::{DeletionReason, EventSelector, UserCommand, UserOutcome};
@@ -24,6 +25,8 @@ use std::collections::BTreeSet;
 struct EventToDelete {
     location: EventLocation,
     sequence: EventSequence,
+    /// The number of its order, if other events depend on it.
+    order_number: Option<String>,
     /// Its mark if it is to leave one, which still has the time of the event.
     mark: Option<DeletedEvent>,
 }
@@ -39,6 +42,15 @@ impl UserShard {
         let stored = self.events(&user_id);
         let marks_events = matches!(reason, Some(DeletionReason::Unwanted { .. }));
         let events = self.select_events(tx, &stored, &selector, marks_events)?;
+        if marks_events {
+            self.forget_replaced(tx, &user_id, &|event| match &selector {
+                EventSelector::Ids(ids) => ids.contains(&event.event_id),
+                EventSelector::Item(item_id) => {
+                    event.item_id == *item_id
+                        || events.iter().any(|own| own.location.record_id == event.event_id.as_str())
+                }
+            })?;
+        }
         if events.is_empty() {
             return Ok((UserOutcome::Deleted(0), ApplyEffects::default()));
         }
@@ -46,7 +58,11 @@ impl UserShard {
             self.mark_deleted_events(tx, &user_id, &events, deleted_ms, should_mark_rows)?;
         }
         let outcome = UserOutcome::Deleted(events.len() as u64);
+        let numbers = BTreeSet::from_iter(events.iter().filter_map(|event| event.order_number.clone()));
         delete_located(tx, &stored, &Vec::from_iter(events.into_iter().map(|event| event.location)))?;
+        if !numbers.is_empty() {
+            self.settle_orders(tx, &user_id, &|number| numbers.contains(number))?;
+        }
         if reason == Some(DeletionReason::UndoneImport) && !self.has_any_data(tx, &user_id)? {
             tx.delete(self.key(RecordKind::User, &user_id));
         }
@@ -137,6 +153,11 @@ impl UserShard {
         deleted.push(self.removal_mark(event_id, revision_ms));
     }
 
+    pub(crate) fn unmark_removed_line(&self, deleted: &mut Vec<DeletedEvent>, event_id: &str) {
+        let own = self.removal_mark(event_id, 0);
+        deleted.retain(|mark| (mark.id_hash, mark.content_hash) != (own.id_hash, own.content_hash));
+    }
+
     /// The mark of a removed order line has a content that no event has, and the removal's revision as its time.
     fn removal_mark(&self, event_id: &str, revision_ms: i64) -> DeletedEvent {
         DeletedEvent {
@@ -187,8 +208,9 @@ impl UserShard {
     /// Returns true if more is stored about a user than that they exist.
     fn has_any_data(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
         Ok(self.user_record(view, user_id)? != Some(UserRecord::default())
+            || !self.events(user_id).is_empty(view)?
             || self.has_blocks_lists_or_vectors(view, user_id)?
-            || !self.events(user_id).is_empty(view)?)
+            || self.has_replaced_events(view, user_id)?)
     }
 
     pub(super) fn has_blocks_lists_or_vectors(&self, view: &dyn StateView, user_id: &UserId) -> Result<bool> {
@@ -220,7 +242,9 @@ impl UserShard {
                 if is_selected {
                     let mark = marks_events.then(|| self.deletion_mark(record.event_id, event));
                     let location = EventLocation::new(record, event);
-                    selected.push(EventToDelete { location, sequence: event.sequence, mark });
+                    let is_settled = event.order().is_some_and(|line| line.marks.standing.is_some());
+                    let order_number = settled_number(event).filter(|_| is_settled).map(str::to_owned);
+                    selected.push(EventToDelete { location, sequence: event.sequence, order_number, mark });
                 }
                 Ok(())
             })

@@ -208,11 +208,13 @@ impl UserShard {
             let should_delete = |event: &EventRecord<'_>| may_delete_all || is_past_retention(&progress.pass, event);
             let ids = event_ids.iter().map(EventId::as_str).collect();
             deleted_count += self.events(&user_id).remove(tx, ids, should_delete)?;
+            self.forget_replaced(tx, &user_id, &|event| is_past_retention(&progress.pass, &event.into()))?;
             users_changed.push(user_id);
         }
         for user_id in empty_users {
             if self.has_nothing_but_events(tx, &user_id)? && self.events(&user_id).is_empty(tx)? {
                 tx.delete(self.key(RecordKind::User, &user_id));
+                self.forget_replaced(tx, &user_id, &|_| true)?;
                 users_changed.push(user_id);
             }
         }

@@ -101,6 +101,9 @@ impl UserShard {
             let after = after.as_ref().filter(|_| index == 0).map(EventId::as_str);
             let through = through.as_ref().filter(|_| index + 1 == user_ids.len()).map(EventId::as_str);
             record_count += self.events(user_id).fold(tx, after, through, MAX_FOLDED_RECORDS - record_count)?;
+            if !state.is_migrated {
+                self.settle_orders(tx, user_id, &|_| true)?;
+            }
             if record_count == MAX_FOLDED_RECORDS {
                 return Ok(UserOutcome::Folded { record_count: record_count as u64, is_complete: false });
             }

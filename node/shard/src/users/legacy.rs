@@ -1,4 +1,4 @@
-//! Reads the appends of format 35, so that they keep their exact effect.
+//! Reads the appends of format 35, so that they keep their exact effect, and converts its order lines.
 
 use crate::users::append_command::{AppendedEvent, Dating};
 use docent_types::append::AppendPolicy;
@@ -28,4 +28,13 @@ pub(crate) fn appended_events(command: &UserCommand) -> Option<(Vec<AppendedEven
         AppendedEvent { user_id: &event.user_id, record, dating, comparison, noted_import }
     });
     Some((appended.collect(), policy))
+}
+
+/// Makes a stored line of format 35 one of a typed order, for which `stated` is the first reading. The line is taken to
+/// be of the same feed if its id was derived in the same way.
+pub(crate) fn adopt_line(line: &mut EventRecord<'_>, stated: &EventRecord<'_>) {
+    let feed = stated.order().and_then(|stated| stated.marks.feed).unwrap_or(0);
+    let source = line.order_source();
+    let feed = if source == stated.order_source() { feed } else { feed.wrapping_add(1 + source as u16) };
+    line.kind.change_order(|line| line.marks.feed = Some(feed));
 }

@@ -11,20 +11,20 @@ use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{BrowserUsage, MergeTarget, MergedVisitor, UserRecord, decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::impressions::{ReportOutcome, add_impressions};
+use crate::users::orders::settled_number;
 use crate::users::state_machine::UserShard;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::Result;
 use docent_types::event::{Event, EventOutcome};
 use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::experiment::Enrollment;
-use docent_types::limits::{
-    MAX_ATTRIBUTES, MAX_BLOCKS, MAX_MERGED_VISITORS, MAX_PENDING_MERGES, MAX_TOTAL_ATTRIBUTE_BYTES,
-};
+use docent_types::limits::{MAX_BLOCKS, MAX_MERGED_VISITORS, MAX_PENDING_MERGES};
 use docent_types::merge::{CopyProgress, MergeActivity, MergeLink, MergeState, MergeStep, VisitorState};
 use docent_types::opt_out_periods::OptOutPeriods;
 use docent_types::packed_impressions::packed_record_id;
 use docent_types::user::{Consent, User};
 use docent_types::{Error, ErrorKind, EventId, UserId};
+use std::collections::BTreeSet;
 
 /// The wait that is suggested to a client when too many merges are unfinished, in milliseconds.
 const RETRY_AFTER_MS: u32 = 1_000;
@@ -122,14 +122,20 @@ impl UserShard {
         let mut evicted_event_count = 0;
         let outcome = match step {
             MergeStep::Freeze => self.freeze_visitor(tx, link)?,
-            MergeStep::AcceptVisitor { profile, enrollments, backdates_enrollments } => {
-                self.accept_visitor(tx, link, profile.map(|profile| *profile), enrollments, backdates_enrollments)?
-            }
+            MergeStep::AcceptVisitor { profile, enrollments, backdates_enrollments } => self.accept_visitor(
+                tx,
+                log_index,
+                link,
+                profile.map(|profile| *profile),
+                enrollments,
+                backdates_enrollments,
+            )?,
             MergeStep::CopyEvents { after, events, next } => {
                 let outcome = self.copy_events(tx, log_index, link, after, &events, next)?;
                 evicted_event_count = self.enforce_browser_quota(tx, &link.account)?;
                 outcome
             }
+            MergeStep::CopyReplaced(states) => self.copy_replaced(tx, link, states)?,
             MergeStep::Commit => self.commit_merge(tx, link)?,
             MergeStep::Abort => self.abort_merge(tx, link)?,
             MergeStep::EraseAlias { erased_ms, consent } => self.erase_alias(tx, link, erased_ms, consent)?,
@@ -183,6 +189,7 @@ impl UserShard {
     fn accept_visitor(
         &self,
         tx: &mut Transaction<'_>,
+        log_index: u64,
         link: &MergeLink,
         profile: Option<User>,
         enrollments: Vec<Enrollment>,
@@ -227,7 +234,9 @@ impl UserShard {
                 continue;
             }
             let total_bytes = value.len() + account.attributes.values().map(String::len).sum::<usize>();
-            if account.attributes.len() < MAX_ATTRIBUTES && total_bytes <= MAX_TOTAL_ATTRIBUTE_BYTES {
+            if account.attributes.len() < self.limits.max_attributes
+                && total_bytes <= self.limits.max_total_attribute_bytes
+            {
                 account.attributes.insert(name, value);
             } else {
                 progress.counts.attributes_dropped += 1;
@@ -243,10 +252,9 @@ impl UserShard {
         self.put_blocks(tx, &link.account, blocks);
         let erased_ms = self.last_erased_ms(tx, &link.account, &account)?;
         for enrollment in enrollments {
-            if backdates_enrollments && erased_ms.is_none_or(|erased_ms| erased_ms < enrollment.enrolled_ms) {
-                self.backdate_enrollment(tx, &link.account, &enrollment)?;
-            }
-            self.enroll(tx, &link.account, enrollment)?;
+            let backdates =
+                backdates_enrollments && erased_ms.is_none_or(|erased_ms| erased_ms < enrollment.enrolled_ms);
+            self.inherit_enrollment(tx, log_index, &link.account, enrollment, backdates)?;
         }
         self.record_merge_activity(tx, &link.account)?;
         Ok(UserOutcome::Done)
@@ -309,6 +317,10 @@ impl UserShard {
             merged_visitor.progress.counts.events += 1;
         }
         editor.commit(tx)?;
+        let numbers = BTreeSet::from_iter(events.iter().filter_map(|event| settled_number(&event.into())));
+        if !numbers.is_empty() {
+            self.settle_orders(tx, &link.account, &|number| numbers.contains(number))?;
+        }
         merged_visitor.progress.is_complete = next.is_none();
         merged_visitor.progress.after = next;
 

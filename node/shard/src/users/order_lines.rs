@@ -8,6 +8,7 @@ use docent_types::event::EventOutcome;
 use docent_types::event_record::EventRecord;
 use docent_types::event_source::LaterImports;
 use docent_types::legacy::reserved_keys::drop_outdated_spellings;
+use docent_types::line_marks::LineMarks;
 use docent_types::order_line::{Removal, UNKNOWN_PRODUCT_ID};
 
 /// What an event says about the order line whose state it is.
@@ -23,6 +24,10 @@ pub(crate) struct LineState {
 }
 
 impl LineState {
+    pub(crate) fn changed_at(revision_ms: Option<i64>) -> LineState {
+        LineState { revision_ms, is_removed: false, is_moved: false, keeps_item: false }
+    }
+
     /// Returns `None` for an ordinary event.
     pub(crate) fn read(event: &AppendedEvent<'_>) -> Option<LineState> {
         let line = event.record.order()?;
@@ -53,7 +58,7 @@ impl LineState {
         }
 
         let revised = if is_outdated { stored.clone() } else { revise(stored, event, self.keeps_item) };
-        let is_changed = without_bookkeeping(&revised) != without_bookkeeping(stored);
+        let is_changed = !has_same_content(stored, &revised);
         if is_changed && !may_collect {
             return Some(EventOutcome::NotCollected);
         }
@@ -66,7 +71,7 @@ impl LineState {
 }
 
 /// Returns `event` with what only the stored one knows.
-fn revise<'a>(stored: &EventRecord<'a>, event: &EventRecord<'a>, keeps_item: bool) -> EventRecord<'a> {
+pub(super) fn revise<'a>(stored: &EventRecord<'a>, event: &EventRecord<'a>, keeps_item: bool) -> EventRecord<'a> {
     // The event keeps its first import, so that undoing the correcting one does not delete it.
     let mut revised = EventRecord { import: stored.import, sequence: stored.sequence, ..event.clone() };
     revised.origin.later_imports = stored.origin.later_imports;
@@ -97,12 +102,18 @@ fn revise<'a>(stored: &EventRecord<'a>, event: &EventRecord<'a>, keeps_item: boo
     revised
 }
 
+/// Returns true if two states of a line differ at most in how and when they were read.
+pub(super) fn has_same_content<'a>(a: &EventRecord<'a>, b: &EventRecord<'a>) -> bool {
+    without_bookkeeping(a) == without_bookkeeping(b)
+}
+
 fn without_bookkeeping<'a>(event: &EventRecord<'a>) -> EventRecord<'a> {
     let mut content = event.clone();
     content.origin.later_imports = LaterImports::default();
     content.kind.change_order(|line| {
         line.revision = None;
         line.product = None;
+        line.marks = LineMarks { is_unchosen: line.marks.is_unchosen, ..LineMarks::default() };
     });
     drop_outdated_spellings(&mut content);
     content

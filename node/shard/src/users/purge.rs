@@ -73,7 +73,7 @@ pub(crate) fn store_receipt(tx: &mut Transaction<'_>, id: ReceiptId, erased_ms: 
 /// a new kind of command is purged by default.
 pub fn may_remove_data(command: &UserCommand) -> bool {
     // Such an append records by itself whether it has replaced anything.
-    if matches!(command.innermost(), UserCommand::AppendEvents { .. }) {
+    if matches!(command.innermost(), UserCommand::AppendEvents { .. } | UserCommand::WriteOrders(_)) {
         return false;
     }
     if let UserCommand::ExpireEvents { events, empty_users, .. } = command {
@@ -157,6 +157,15 @@ pub(crate) fn outcome_without_ids(outcome: &UserOutcome) -> Option<UserOutcome> 
             });
             Some(UserOutcome::Events(without_links.collect()))
         }
+        UserOutcome::Orders(outcomes) => {
+            let mut outcomes = outcomes.clone();
+            for outcome in outcomes.iter_mut().flat_map(|order| order.refusal.iter_mut().chain(&mut order.events)) {
+                if matches!(outcome, EventOutcome::Alias(_)) {
+                    *outcome = EventOutcome::MergePending;
+                }
+            }
+            Some(UserOutcome::Orders(outcomes))
+        }
         other => Some(other.clone()),
     }
 }
@@ -194,6 +203,9 @@ impl UserShard {
         // A shard that has only ever accepted events has no erasures and no opt-outs.
         if read_purge_record(view)?.needed == 0 {
             return Ok(BTreeMap::new());
+        }
+        if let UserCommand::WriteOrders(orders) = command.innermost() {
+            return self.refused_orders(view, orders);
         }
         let rejected = with_appended_events(command.innermost(), |events, policy| self.reject(view, &events, policy))?;
         Ok(rejected.unwrap_or_default())
@@ -361,8 +373,7 @@ mod tests {
         apply(&mut tx, expiry);
         assert_eq!(read_purge_record(&tx).unwrap(), PurgeRecord { marked: 1, needed: 1, needed_for_expiry: Some(2) });
 
-        let enrollment =
-            Enrollment { experiment: ExperimentId(1), arm: 0, enrolled_ms: 5, earlier_outcome: Default::default() };
+        let enrollment = Enrollment { experiment: ExperimentId(1), arm: 0, enrolled_ms: 5, ..Default::default() };
         apply(&mut tx, UserCommand::Enroll { user_id, enrollment });
         assert_eq!(read_purge_record(&tx).unwrap().needed, 2);
     }

@@ -10,8 +10,9 @@ use crate::lifecycle::restore::RestoreTarget;
 use crate::state::view::Transaction;
 use crate::users::erasure_list::put_restored_record;
 use crate::users::order_owners::decode_hint;
+use crate::users::orders::erased::ErasedOrder;
 use crate::users::state_machine::UserShard;
-use crate::users::stored_results;
+use crate::users::{replaced_events, stored_results};
 use docent_types::experiment::Enrollment;
 use docent_types::legacy::is_flat_record;
 use docent_types::user_vector::validate_user_vector;
@@ -37,6 +38,8 @@ impl RestoreTarget for UserShard {
                 decode::<Vec<[u8; 16]>>("list of imported placement keys", value).is_ok()
             }
             RecordKind::Results => stored_results::is_valid_record(key.suffix, value),
+            RecordKind::ReplacedEvent => replaced_events::is_valid_record(value),
+            RecordKind::ErasedOrder => decode::<ErasedOrder>("erased order", value).is_ok(),
             RecordKind::OrderHint => {
                 decode_hint(key.suffix, value).is_ok_and(|hint| hint.location.key.slot() == key.slot)
             }

@@ -9,13 +9,18 @@
 //! | `1, day u32, origin u32, item id` | [`ResultCounts`] |
 //! | `2, origin u32` | [`ListOrigin`] |
 //! | `3, writer u64` | the number of the writer's last batch |
+//! | `4, day u32, origin u32, currency` | [`ResultCounts`] |
+//! | `5, day u32, origin u32, currency, item id` | [`ResultCounts`] |
 
 use crate::ApplyEffects;
+use crate::events::fold_state::read_fold_state;
 use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{corruption_error, decode, encode};
 use crate::state::view::{StateView, Transaction};
+use crate::users::orders::erased::correct_results;
 use crate::users::state_machine::UserShard;
 use docent_types::command::{UserCommand, UserOutcome};
+use docent_types::currency::CurrencyCode;
 use docent_types::results::{
     ListOrigin, OriginId, ResultCounts, ResultKey, ResultsQuery, ServedListBatch, UserContribution,
 };
@@ -26,6 +31,8 @@ const TOTALS: u8 = 0;
 const ITEMS: u8 = 1;
 const ORIGINS: u8 = 2;
 const WRITERS: u8 = 3;
+const CURRENCY_TOTALS: u8 = 4;
+const CURRENCY_ITEMS: u8 = 5;
 
 fn record_key(slot: Slot, section: u8, rest: &[u8]) -> Vec<u8> {
     let mut bytes = key::prefix(slot, RecordKind::Results);
@@ -35,28 +42,49 @@ fn record_key(slot: Slot, section: u8, rest: &[u8]) -> Vec<u8> {
 }
 
 /// Parses what follows the section in the key of a count.
-fn parse_result_key(bytes: &[u8]) -> Option<ResultKey> {
+fn parse_result_key(section: u8, bytes: &[u8]) -> Option<ResultKey> {
     let (day, rest) = bytes.split_first_chunk::<4>()?;
-    let (origin, item) = rest.split_first_chunk::<4>()?;
+    let (origin, mut item) = rest.split_first_chunk::<4>()?;
+    let mut currency = None;
+    if matches!(section, CURRENCY_TOTALS | CURRENCY_ITEMS) {
+        let (code, rest) = item.split_first_chunk::<3>()?;
+        currency = Some(CurrencyCode::parse(std::str::from_utf8(code).ok()?)?);
+        item = rest;
+    }
     let item_id = if item.is_empty() { None } else { Some(ItemId::new(std::str::from_utf8(item).ok()?).ok()?) };
-    Some(ResultKey { day: u32::from_be_bytes(*day), origin: OriginId(u32::from_be_bytes(*origin)), item_id })
+    Some(ResultKey { day: u32::from_be_bytes(*day), origin: OriginId(u32::from_be_bytes(*origin)), item_id, currency })
 }
 
 /// Returns true if a record of a backup is well formed. `suffix` follows the kind in its key.
 pub(crate) fn is_valid_record(suffix: &[u8], value: &[u8]) -> bool {
     let Some((&section, rest)) = suffix.split_first() else { return false };
     match section {
-        TOTALS | ITEMS => parse_result_key(rest).is_some() && decode::<ResultCounts>("result", value).is_ok(),
+        TOTALS | ITEMS | CURRENCY_TOTALS | CURRENCY_ITEMS => {
+            parse_result_key(section, rest).is_some() && decode::<ResultCounts>("result", value).is_ok()
+        }
         ORIGINS => decode::<ListOrigin>("origin of lists", value).is_ok(),
         WRITERS => decode::<u64>("batch number", value).is_ok(),
         _ => false,
     }
 }
 
-fn add_counts(tx: &mut Transaction<'_>, slot: Slot, key: &ResultKey, mut counts: ResultCounts) -> Result<()> {
-    let section = if key.item_id.is_some() { ITEMS } else { TOTALS };
+pub(super) fn add_counts(
+    tx: &mut Transaction<'_>,
+    slot: Slot,
+    key: &ResultKey,
+    mut counts: ResultCounts,
+) -> Result<()> {
+    let section = match (&key.item_id, key.currency) {
+        (None, None) => TOTALS,
+        (Some(_), None) => ITEMS,
+        (None, Some(_)) => CURRENCY_TOTALS,
+        (Some(_), Some(_)) => CURRENCY_ITEMS,
+    };
     let mut stored_key = record_key(slot, section, &key.day.to_be_bytes());
     stored_key.extend_from_slice(&key.origin.0.to_be_bytes());
+    if let Some(currency) = key.currency {
+        stored_key.extend_from_slice(&currency.to_bytes());
+    }
     if let Some(item_id) = &key.item_id {
         stored_key.extend_from_slice(item_id.as_str().as_bytes());
     }
@@ -82,7 +110,7 @@ pub(crate) fn count_served_lists(tx: &mut Transaction<'_>, batch: &ServedListBat
         tx.put_if_absent(record_key(slot, ORIGINS, &origin_id.0.to_be_bytes()), true, || encode(&served.origin))?;
         let counts = ResultCounts { lists: served.lists, ..ResultCounts::default() };
         for origin in [origin_id, OriginId::ALL_LISTS] {
-            add_counts(tx, slot, &ResultKey { day: served.day, origin, item_id: None }, counts)?;
+            add_counts(tx, slot, &ResultKey::total(served.day, origin), counts)?;
         }
     }
     Ok(())
@@ -112,16 +140,30 @@ impl UserShard {
         contributions: Vec<UserContribution>,
         command: UserCommand,
     ) -> Result<(UserOutcome, ApplyEffects)> {
+        // The first contribution of an erasure is what its orders leave over, and each further one is an order's.
+        let keeps_orders =
+            matches!(command.innermost(), UserCommand::DeleteUser { .. }) && read_fold_state(tx)?.is_some();
+        let corrections = match command.innermost() {
+            UserCommand::CorrectErasedOrders(orders) => orders.clone(),
+            _ => Vec::new(),
+        };
         let mut pending = Vec::new();
-        for contribution in contributions {
+        for (index, contribution) in contributions.into_iter().enumerate() {
             let events = self.events(&contribution.user_id);
             if events.contains(tx, contribution.event_id.as_str())? {
-                pending.push((events, contribution));
+                let order = if keeps_orders && index > 0 { self.erased_order(tx, &contribution)? } else { None };
+                pending.push((events, contribution, order));
             }
         }
         let applied = self.apply(tx, log_index, command)?;
-        for (events, contribution) in pending {
+        if applied.0 == UserOutcome::Done {
+            correct_results(tx, slot, &corrections)?;
+        }
+        for (events, contribution, order) in pending {
             if !events.contains(tx, contribution.event_id.as_str())? {
+                if let Some((order_key, order)) = order {
+                    tx.put(order_key, encode(&order));
+                }
                 for (key, counts) in contribution.counts {
                     add_counts(tx, slot, &key, counts)?;
                 }
@@ -149,13 +191,14 @@ pub fn scan_stored_results(
         Ok(ControlFlow::Continue(()))
     })?;
 
-    let sections: &[u8] = if query.by_item { &[TOTALS, ITEMS] } else { &[TOTALS] };
+    let sections: &[u8] =
+        if query.by_item { &[TOTALS, CURRENCY_TOTALS, ITEMS, CURRENCY_ITEMS] } else { &[TOTALS, CURRENCY_TOTALS] };
     for &section in sections {
         let prefix_len = record_key(slot, section, &[]).len();
         let from = record_key(slot, section, &query.first_day.to_be_bytes());
         let to = record_key(slot, section, &query.last_day.saturating_add(1).to_be_bytes());
         view.scan(&from, Some(&to), &mut |stored_key, value| {
-            let key = parse_result_key(&stored_key[prefix_len..])
+            let key = parse_result_key(section, &stored_key[prefix_len..])
                 .ok_or_else(|| corruption_error("the key of a stored result is malformed"))?;
             visit(&key, decode("result", value)?);
             Ok(ControlFlow::Continue(()))

@@ -17,8 +17,13 @@ pub fn read(view: &dyn StateView) -> Result<u64> {
 
 /// Counts the events that a command has accepted.
 pub fn record(tx: &mut Transaction<'_>, outcome: &UserOutcome) -> Result<()> {
-    let UserOutcome::Events(outcomes) = outcome else { return Ok(()) };
-    let accepted = outcomes.iter().filter(|outcome| **outcome == EventOutcome::Accepted).count();
+    let count =
+        |outcomes: &[EventOutcome]| outcomes.iter().filter(|outcome| **outcome == EventOutcome::Accepted).count();
+    let accepted = match outcome {
+        UserOutcome::Events(outcomes) => count(outcomes),
+        UserOutcome::Orders(orders) => orders.iter().map(|order| count(&order.events)).sum(),
+        _ => 0,
+    };
     add(tx, accepted as u64)
 }
 

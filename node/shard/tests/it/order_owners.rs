@@ -38,7 +38,7 @@ fn an_order_is_found_with_its_refund_and_a_page_claims_none() {
     assert_eq!(NamedOrder::from_event(&claim), None);
     let events = vec![purchase(1), refund.clone()];
     apply_users(&mut state, 1, &[register(1), register(1), UserCommand::Append { events, received_ms: 0 }], 1);
-    assert!(find_order(&state, 90_000).is_empty());
+    assert!(find_order(&state, 130_000).is_empty());
     let found = find_order(&state, 60);
     let [HeldOrder::Stored(order)] = found.as_slice() else { panic!("{found:?}") };
     assert_eq!(order.events, [purchase(1), refund]);

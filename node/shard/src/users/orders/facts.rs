@@ -1,0 +1,130 @@
+//! What the rules about orders need of a purchase or a refund.
+
+use docent_placement::hash::fingerprint;
+use docent_types::DAY_MS;
+use docent_types::event_record::EventRecord;
+use docent_types::experiment::DEFAULT_REFUND_TYPES;
+use docent_types::line_marks::LineMarks;
+use docent_types::order_line::{CANCELLATION_TYPE, OrderSource};
+
+const PURCHASE_TYPE: &str = "purchase";
+
+/// The longest time after an order at which a backend reports it, for example when it is paid.
+const MAX_REPORTING_DELAY_MS: i64 = 30 * DAY_MS;
+
+/// Who says something about an order, from the most reliable to the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Reporter {
+    /// The fingerprint of a type such as `checkout`, by which a client reports a line a second time. It is otherwise 0.
+    pub(super) step: u64,
+    pub(super) source: OrderSource,
+    pub(super) feed: Option<u16>,
+}
+
+/// A purchase or a refund. Ids are held as 64-bit hashes.
+#[derive(Clone, Copy, Debug)]
+pub struct OrderFacts {
+    /// The number that the order has in every source.
+    pub number: Option<u64>,
+    pub store: Option<u64>,
+    pub item: u64,
+    pub marks: LineMarks,
+    pub(super) reporter: Reporter,
+    pub(super) is_purchase: bool,
+    pub(super) is_cancellation: bool,
+    /// Whether it is a purchase, or the cancellation or the return that has replaced one.
+    pub(super) is_line: bool,
+    /// The time of a line's order, or of a refund.
+    pub(super) time_ms: i64,
+    pub(super) changed_ms: Option<i64>,
+    /// Never negative. A refund without one takes back everything.
+    pub(super) amount: Option<f32>,
+    pub(super) import: Option<u32>,
+    pub(super) is_undated: bool,
+    pub(super) names_list: bool,
+    pub(super) lacks_product_id: bool,
+}
+
+/// Returns the number of an event's order, unless only the schema can tell whether the event is a sale, or it is only a
+/// browser's claim.
+pub(crate) fn settled_number<'a>(event: &EventRecord<'a>) -> Option<&'a str> {
+    let is_settled = event.event_type == PURCHASE_TYPE || DEFAULT_REFUND_TYPES.contains(&event.event_type);
+    order_number(event).filter(|_| is_settled && !event.is_from_browser())
+}
+
+/// Like [`settled_number`], also for the lines of any other type that a source of orders has written.
+pub(super) fn line_number<'a>(event: &EventRecord<'a>) -> Option<&'a str> {
+    let is_stated = event.order().is_some() && !event.is_from_browser();
+    if is_stated { order_number(event) } else { settled_number(event) }
+}
+
+fn order_number<'a>(event: &EventRecord<'a>) -> Option<&'a str> {
+    event.order().and_then(|line| line.order_session).or(event.session_id)
+}
+
+impl OrderFacts {
+    /// Reads an event that is a refund unless `is_purchase`.
+    pub fn new(event: &EventRecord<'_>, is_purchase: bool) -> OrderFacts {
+        let line = event.order();
+        let marks = line.map(|line| line.marks).unwrap_or_default();
+        let source = match event.order_source() {
+            source @ (OrderSource::Collector | OrderSource::Browser) => source,
+            _ if marks.feed.is_some() => OrderSource::TableWithStoresAndLineIds,
+            source => source,
+        };
+        let is_step = is_purchase && event.event_type != PURCHASE_TYPE && !source.is_table();
+        let step = if is_step { fingerprint(event.event_type) } else { 0 };
+        let is_cancellation = event.event_type == CANCELLATION_TYPE;
+        OrderFacts {
+            number: order_number(event).map(fingerprint),
+            store: line.and_then(|line| line.store).map(fingerprint),
+            item: fingerprint(event.item_id),
+            marks,
+            reporter: Reporter { step, source, feed: marks.feed.filter(|_| source.is_table()) },
+            is_purchase,
+            is_cancellation,
+            is_line: is_purchase || event.ordered_ms().is_some(),
+            time_ms: event.ordered_ms().unwrap_or(event.timestamp_ms),
+            changed_ms: line.and_then(|line| line.changed_ms()),
+            // Shops set the total of a cancelled line to 0, which must not mean that nothing is cancelled.
+            amount: event.value.map(f32::abs).filter(|amount| !is_cancellation || *amount != 0.0),
+            import: event.import.or_else(|| line?.revision.map(|_| 0)),
+            is_undated: event.origin.is_undated,
+            names_list: event.recommendation_id.is_some(),
+            lacks_product_id: line.is_some_and(|line| line.lacks_product_id),
+        }
+    }
+
+    /// Reads an event without the schema. A purchase with a negative value is a refund.
+    pub(super) fn read(event: &EventRecord<'_>) -> OrderFacts {
+        let is_refund =
+            DEFAULT_REFUND_TYPES.contains(&event.event_type) || event.value.is_some_and(|value| value < 0.0);
+        OrderFacts::new(event, !is_refund)
+    }
+
+    pub(super) fn is_table(&self) -> bool {
+        self.reporter.source.is_table()
+    }
+
+    /// Returns true if both events are of the same order, and different sources have them.
+    pub fn is_from_other_copy(&self, other: &OrderFacts) -> bool {
+        self.reporter != other.reporter && self.may_be_one_order(other)
+    }
+
+    /// Returns false if the stores or the times of two events show that their order's number was used twice.
+    pub(super) fn may_be_one_order(&self, other: &OrderFacts) -> bool {
+        let (earlier, later) = if self.time_ms > other.time_ms { (other, self) } else { (self, other) };
+        // A table may have another time zone, or only the date.
+        let limit_ms = if !later.is_line {
+            i64::MAX
+        } else if !later.is_table() && later.reporter != earlier.reporter {
+            MAX_REPORTING_DELAY_MS
+        } else if self.marks.is_date != other.marks.is_date {
+            DAY_MS * 3 / 2
+        } else {
+            DAY_MS
+        };
+        let is_near = later.time_ms.saturating_sub(earlier.time_ms) < limit_ms || self.is_undated || other.is_undated;
+        is_near && self.store.zip(other.store).is_none_or(|(own, other)| own == other)
+    }
+}

@@ -5,8 +5,9 @@ use crate::cells::parse_flag;
 use crate::columns::ColumnMapping;
 use crate::entities::FULL_CONSENT;
 use crate::json::{self, JsonObject};
+use crate::names::simplify;
 use crate::row::{EntityUpdate, RejectReason};
-use crate::table::{is_missing, simplify};
+use crate::table::is_missing;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::{Consent, User};
 use serde_json::Value;
@@ -125,17 +126,18 @@ fn check_event_cell(name: &str, cell: &str) -> Result<(), RejectReason> {
 mod tests {
     use super::*;
     use crate::csv::{CsvDialect, CsvEventSource};
-    use crate::entities::{EntityReadOptions, open_users_csv, open_users_jsonl};
+    use crate::entities::{EntityReadOptions, open_users};
     use crate::events::JsonlEventSource;
     use crate::row::ImportSource;
     use crate::test_support::{event_defaults, read_entities, read_rows, temp_input};
+    use docent_api::uploads::UploadFormat::{Csv, Jsonl};
 
     #[test]
     fn the_choices_in_a_users_columns_are_obeyed_and_are_no_attributes() {
         let (_dir, table) = temp_input("user_id,consent.collect,Consent_Train,blocks\nada,t,0,a|b\n");
         let (_dir, objects) = temp_input(r#"{"user_id":"ada","consent.train":false,"blocks":["a","b"]}"#);
         let options = EntityReadOptions::default();
-        for source in [open_users_csv(table, &options).unwrap(), open_users_jsonl(objects, &options).unwrap()] {
+        for source in [open_users(table, Csv, &options).unwrap(), open_users(objects, Jsonl, &options).unwrap()] {
             let user = read_entities(source).remove(0).record.unwrap();
             assert_eq!(user.consent, Some(Consent { train: false, ..FULL_CONSENT }));
             assert_eq!(user.blocks, ["a", "b"]);
@@ -146,7 +148,7 @@ mod tests {
     #[test]
     fn a_consent_that_is_neither_yes_nor_no_ends_the_import() {
         let (_dir, table) = temp_input("user_id,consent\nada,withdrawn\n");
-        assert!(open_users_csv(table, &EntityReadOptions::default()).unwrap().next_row().is_err());
+        assert!(open_users(table, Csv, &EntityReadOptions::default()).unwrap().next_row().is_err());
     }
 
     #[test]

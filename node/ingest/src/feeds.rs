@@ -1,23 +1,21 @@
 //! Reads the product exports of shop systems, the feeds of Google Merchant Center, and stock files.
 //!
 //! A [`FeedFormat`] describes which columns a shop system writes and how it arranges variants. Everything else is
-//! shared, so all formats yield the same attributes: `price`, `in_stock`, `image`, `product` and so on.
+//! shared, and [`crate::catalog`] finishes the items of a feed like those of any table.
 //!
 //! | module | responsibility |
 //! |---|---|
 //! | `formats` | the description of each format |
 //! | `header` | recognizing a format, and finding its columns in a header |
-//! | `offer` | reading the content of a row, and fitting it into the limits of an item |
+//! | `offer` | reading the content of a row |
 //! | `terms` | prices and stock |
 //! | `variants` | combining the rows of a product with those of its variants |
 //! | `magento` | store views, listed variants, and the syntax of Magento's cells |
 //! | `store_stock` | the rows of stores in stock files |
-//! | `html` | turning a description into plain text |
 //! | `xml` | the items of an RSS or Atom document |
 
 mod formats;
 mod header;
-mod html;
 mod magento;
 mod offer;
 mod store_stock;
@@ -28,30 +26,28 @@ mod variants;
 mod xml;
 
 pub use formats::{FEED_FORMATS, FeedFormat};
-pub(crate) use header::attribute_name;
-pub(crate) use terms::derive_stock;
 
+use crate::column_formats::ColumnFormats;
 use crate::csv::CsvDialect;
-use crate::entities::{self, EntityReadOptions, EntityRow, EntityRowReader, EntitySource};
+use crate::detection::ReadingPlan;
+use crate::entities::{EntityBuilder, EntityReadOptions, EntityRow, EntityRowReader, EntitySource, MAX_ROW_LINES};
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::messages::pluralize;
 use crate::records::{self, DelimitedReader, DelimitedRecord};
-use crate::row::{RejectReason, SourceRow, check_item};
+use crate::row::{RejectReason, SourceRow};
 use crate::upload::MAX_UPLOAD_INDEX_BYTES;
 use crate::warnings::ImportWarnings;
-use docent_api::uploads::PreviewField;
+use docent_api::uploads::{PreviewField, UploadFormat};
 use docent_proto::v1::Item;
-use formats::{FeedField, MERCHANT, SHOPIFY_INVENTORY, VariantLayout};
+use formats::{FeedField, MAPPABLE_FIELDS, MERCHANT, SHOPIFY_INVENTORY, VariantLayout};
 use header::FeedColumns;
 use magento::SkuIndex;
-use offer::{NOT_ON_SALE_EXPIRY_MS, RowReader};
+use offer::RowReader;
 use std::collections::VecDeque;
 use variants::{ParentIndex, ProductRows};
 use xml::XmlItems;
 
-/// The maximum number of lines of one row. The HTML of a table of sizes has a line for each cell.
-const MAX_ROW_LINES: usize = 5_000;
 /// The limit on the memory for what the rows of one file need from each other. It is enough for about 300,000 parents
 /// with their content, or for the prices and stock of a million items.
 const MAX_INDEX_BYTES: usize = 1 << 30;
@@ -90,7 +86,7 @@ impl DetectedFeed {
 /// The file cannot be opened.
 pub fn detect(input: &InputFile, dialect: &CsvDialect) -> Result<Option<DetectedFeed>> {
     if xml::is_xml(input)? {
-        return Ok(Some(DetectedFeed { format: &MERCHANT, is_xml: true }));
+        return Ok(FeedFormat::named(MERCHANT).map(|format| DetectedFeed { format, is_xml: true }));
     }
     if !dialect.has_header {
         return Ok(None);
@@ -105,18 +101,20 @@ pub fn detect(input: &InputFile, dialect: &CsvDialect) -> Result<Option<Detected
 /// The file cannot be read or has no column for the id, or the options name a column that it does not have.
 pub fn open(input: InputFile, format: &'static FeedFormat, options: &FeedOptions) -> Result<EntitySource<Item>> {
     let warnings = ImportWarnings::default();
+    let mut builder = EntityBuilder::new(&options.entity, &ReadingPlan::default(), warnings.clone());
     let context = FeedContext { name: input.name().to_owned(), format, options: options.clone(), warnings };
-    let warnings = context.warnings.clone();
-    let reader: Box<dyn EntityRowReader<Item>> = if !xml::is_xml(&input)? {
-        Box::new(TableFeed::open(&input, context)?)
-    } else if format.name == MERCHANT.name {
+    let (notes, reader): (_, Box<dyn EntityRowReader>) = if !xml::is_xml(&input)? {
+        let feed = TableFeed::open(&input, context, &mut builder)?;
+        (feed.context.plan_notes(Some(&feed.columns)), Box::new(feed))
+    } else if format.name == MERCHANT {
         header::check_map(&options.entity.dialect.map)?;
-        Box::new(XmlFeed { items: XmlItems::open(&input, warnings.clone())?, columns: None, context })
+        let items = XmlItems::open(&input, context.warnings.clone())?;
+        (context.plan_notes(None), Box::new(XmlFeed { items, columns: None, context }))
     } else {
         return Err(IngestError::invalid_options(format!("{} is XML, not a {}", input.name(), format.title))
             .with_hint("leave out --format"));
     };
-    Ok(entities::open_item_rows(input, reader, validate_item, warnings))
+    Ok(EntitySource::new(vec![input], reader, builder, notes))
 }
 
 /// Returns the fields that can be mapped in a table with this header, and the indexes of its unused columns.
@@ -132,20 +130,12 @@ pub(crate) fn describe_columns(
     let context = FeedContext { name: name.to_owned(), format, options, warnings: ImportWarnings::default() };
     let columns = FeedColumns::resolve(&context, header.to_vec())?;
     let mut fields = Vec::new();
-    for (name, field) in formats::MAPPABLE_FIELDS {
+    for (name, field) in MAPPABLE_FIELDS {
         let field = if field == FeedField::ChosenId && !columns.has(field) { FeedField::Id } else { field };
         let column = columns.has(field).then(|| columns.name(field).to_owned());
         fields.push(PreviewField { name: name.to_owned(), is_required: false, column });
     }
     Ok((fields, columns.unused_indexes()))
-}
-
-fn validate_item(item: &Item) -> Result<Option<&'static str>, RejectReason> {
-    // A product that is not on sale has a warning of its own, which names its status.
-    if item.expires_ms == Some(NOT_ON_SALE_EXPIRY_MS) {
-        return check_item(item).map(|()| None);
-    }
-    entities::validate_item(item)
 }
 
 /// What is the same for all rows of a feed.
@@ -166,7 +156,7 @@ impl FeedContext {
         let has_chosen_id = columns.is_none_or(|columns| columns.has(FeedField::ChosenId));
         let id_note = match chosen_column {
             Some((_, column)) if has_chosen_id => format!("events must name an item by its {column}"),
-            _ => format.id_note.to_owned(),
+            _ => format.id_note.clone(),
         };
         let mut notes = vec![format!("read as a {}; --format plain turns this off", format.title), id_note];
         if columns.is_none_or(FeedColumns::has_stock) {
@@ -175,10 +165,11 @@ impl FeedContext {
             notes.push("the file does not say what is in stock, so it does not set in_stock".to_owned());
         }
         if let Some(unused) = columns.and_then(FeedColumns::describe_unused) {
-            let hint = if format.name == SHOPIFY_INVENTORY.name { "" } else { "; --attributes keeps columns" };
+            let hint = if format.name == SHOPIFY_INVENTORY { "" } else { "; --attributes keeps columns" };
             notes.push(format!("not used: {unused}{hint}"));
         }
-        notes.into_iter().map(|note| format!("{}: {note}", self.name)).collect()
+        notes.extend(columns.into_iter().flat_map(|columns| columns.notes.clone()));
+        notes
     }
 }
 
@@ -192,7 +183,6 @@ struct TableRows {
     column_count: usize,
     /// Partition columns are appended to each row, and would be in the wrong place in a short one.
     has_partition: bool,
-    max_index_bytes: usize,
 }
 
 impl TableRows {
@@ -201,19 +191,7 @@ impl TableRows {
         let mut records = dialect.open_records(input)?.with_max_record_lines(MAX_ROW_LINES);
         let header = records::read_header(&mut records, input.name())?;
         let has_partition = !input.partition().is_empty();
-        let max_index_bytes = if input.is_uploaded() { MAX_UPLOAD_INDEX_BYTES } else { MAX_INDEX_BYTES };
-        let name = input.name().to_owned();
-        Ok((TableRows { name, records, column_count: header.len(), has_partition, max_index_bytes }, header))
-    }
-
-    /// Fails if an index of the rows takes too much memory.
-    fn check_index_size(&self, bytes: usize) -> Result<()> {
-        if bytes <= self.max_index_bytes {
-            return Ok(());
-        }
-        let message =
-            format!("the products of {} take more than {} MiB of memory", self.name, self.max_index_bytes >> 20);
-        Err(IngestError::unreadable(message).with_hint("export some categories at a time"))
+        Ok((TableRows { name: input.name().to_owned(), records, column_count: header.len(), has_partition }, header))
     }
 
     /// Returns the next row. One that ends early is filled with empty cells, because WooCommerce adds columns while it
@@ -238,13 +216,12 @@ impl TableRows {
     }
 }
 
-/// What a table's layout has to remember between rows.
-enum LayoutState {
-    GroupColumn,
-    /// The rows of the product that is being read.
-    AdjacentRows(ProductRows),
-    ParentRows(ParentIndex),
-    ListedVariants(SkuIndex),
+/// What the rows of a file need from each other, if a variant may come before its product.
+trait RowIndex: Send {
+    /// Takes a row of the first pass, and returns the approximate memory of the index.
+    fn add_row(&mut self, reader: RowReader<'_>, line: u64, cells: &[String]) -> usize;
+    /// Reads a row of the second pass. Returns `None` if it is left out.
+    fn read_row(&self, reader: RowReader<'_>, line: u64, cells: &[String]) -> Option<EntityRow>;
 }
 
 /// Reads the items of a delimited feed.
@@ -252,71 +229,97 @@ struct TableFeed {
     context: FeedContext,
     rows: TableRows,
     columns: FeedColumns,
-    layout: LayoutState,
+    index: Option<Box<dyn RowIndex>>,
+    /// The adjacent rows of the product that is being read.
+    product: ProductRows,
     /// Items that are complete and have not been returned yet.
-    ready: VecDeque<EntityRow<Item>>,
+    ready: VecDeque<EntityRow>,
 }
 
 impl TableFeed {
-    fn open(input: &InputFile, context: FeedContext) -> Result<TableFeed> {
+    fn open(input: &InputFile, context: FeedContext, builder: &mut EntityBuilder<Item>) -> Result<TableFeed> {
         let dialect = &context.options.entity.dialect;
         if !dialect.has_header {
             return Err(IngestError::invalid_options(format!("a {} needs its header", context.format.title))
                 .with_hint("leave out --no-header or --format"));
         }
         let (mut rows, header) = TableRows::open(input, dialect)?;
-        let columns = FeedColumns::resolve(&context, header)?;
+        rows.records.report_to(&context.warnings);
+        let mut columns = FeedColumns::resolve(&context, header)?;
         let has_content = dialect.map.iter().any(|(field, _)| field != "item_id") || !columns.attributes.is_empty();
-        if has_content && context.format.name == SHOPIFY_INVENTORY.name {
+        if has_content && context.format.name == SHOPIFY_INVENTORY {
             let message = format!("a {} sets only stock", context.format.title);
             return Err(IngestError::invalid_options(message).with_hint("map only item_id, and leave out --attributes"));
         }
-        let layout = match context.format.variants {
-            VariantLayout::GroupColumn => LayoutState::GroupColumn,
-            VariantLayout::AdjacentRows => LayoutState::AdjacentRows(ProductRows::default()),
-            VariantLayout::ParentRows => {
-                let parents = ParentIndex::read(&mut rows, &context, &columns)?;
-                rows = TableRows::open(input, dialect)?.0;
-                LayoutState::ParentRows(parents)
-            }
-            VariantLayout::ListedVariants => {
-                let index = SkuIndex::read(&mut rows, &context, &columns)?;
-                rows = TableRows::open(input, dialect)?.0;
-                LayoutState::ListedVariants(index)
-            }
+        settle_formats(&ColumnFormats::new(input, dialect, UploadFormat::Csv), context.format, &mut columns, builder)?;
+        let mut index: Option<Box<dyn RowIndex>> = match context.format.variants {
+            VariantLayout::GroupColumn | VariantLayout::AdjacentRows => None,
+            VariantLayout::ParentRows => Some(Box::<ParentIndex>::default()),
+            VariantLayout::ListedVariants => Some(Box::<SkuIndex>::default()),
         };
-        Ok(TableFeed { context, rows, columns, layout, ready: VecDeque::new() })
+        if let Some(index) = &mut index {
+            // Bad rows and warnings are left to the second pass to report.
+            let silent_context = FeedContext { warnings: ImportWarnings::default(), ..context.clone() };
+            let reader = RowReader { context: &silent_context, columns: &columns };
+            let max_bytes = if input.is_uploaded() { MAX_UPLOAD_INDEX_BYTES } else { MAX_INDEX_BYTES };
+            while let Some(SourceRow { line, record }) = rows.next_row(reader)? {
+                if record.is_ok_and(|cells| index.add_row(reader, line, &cells) > max_bytes) {
+                    let message =
+                        format!("the products of {} take more than {} MiB of memory", rows.name, max_bytes >> 20);
+                    return Err(IngestError::unreadable(message).with_hint("export some categories at a time"));
+                }
+            }
+            rows = TableRows::open(input, dialect)?.0;
+        }
+        Ok(TableFeed { context, rows, columns, index, product: ProductRows::default(), ready: VecDeque::new() })
     }
 }
 
-impl EntityRowReader<Item> for TableFeed {
-    fn plan_notes(&self) -> Vec<String> {
-        self.context.plan_notes(Some(&self.columns))
+/// Checks the ids, and settles how the columns write their amounts and times. A spreadsheet may have saved the file.
+fn settle_formats(
+    formats: &ColumnFormats,
+    format: &FeedFormat,
+    columns: &mut FeedColumns,
+    builder: &mut EntityBuilder<Item>,
+) -> Result<()> {
+    let name_of = |field| if columns.has(field) { columns.name(field) } else { "" };
+    let id = if columns.has(FeedField::ChosenId) { FeedField::ChosenId } else { FeedField::Id };
+    formats.check_id_column(name_of(id))?;
+    builder.settle_times(|name, given| {
+        let field = MAPPABLE_FIELDS.into_iter().find(|(mappable, _)| *mappable == name);
+        formats.times(field.map_or("", |(_, field)| name_of(field)), given)
+    })?;
+    let amounts = [FeedField::Price, FeedField::SalePrice, FeedField::CompareAtPrice, FeedField::Quantity];
+    for field in amounts.into_iter().filter(|_| !format.has_ungrouped_prices) {
+        for index in columns.indexes(field).to_vec() {
+            columns.number_formats.insert(index, formats.numbers(&columns.header()[index])?);
+        }
     }
+    columns.notes.extend(formats.notes());
+    Ok(())
+}
 
-    fn next_row(&mut self) -> Result<Option<EntityRow<Item>>> {
+impl EntityRowReader for TableFeed {
+    fn next_row(&mut self) -> Result<Option<EntityRow>> {
         let reader = RowReader { context: &self.context, columns: &self.columns };
         while self.ready.is_empty() {
             let Some(SourceRow { line, record }) = self.rows.next_row(reader)? else {
-                if let LayoutState::AdjacentRows(product) = &mut self.layout {
-                    self.ready.extend(std::mem::take(product).into_items(reader));
-                }
+                self.ready.extend(std::mem::take(&mut self.product).into_items(reader));
                 break;
             };
             let cells = match record {
                 Ok(cells) => cells,
-                Err(reason) => return Ok(Some(EntityRow { line, id: None, update: Err(reason) })),
+                Err(reason) => return Ok(Some(EntityRow::new(line, Err(reason)))),
             };
-            match &mut self.layout {
-                LayoutState::GroupColumn => self.ready.extend(variants::read_grouped_row(reader, line, &cells)),
-                LayoutState::ParentRows(parents) => self.ready.extend(parents.read_row(reader, line, &cells)),
-                LayoutState::ListedVariants(index) => self.ready.extend(index.read_row(reader, line, &cells)),
-                LayoutState::AdjacentRows(product) => {
-                    if !product.is_continued_by(reader, &cells) {
-                        self.ready.extend(std::mem::take(product).into_items(reader));
-                    }
-                    product.push(reader, line, cells);
+            if let Some(index) = &self.index {
+                self.ready.extend(index.read_row(reader, line, &cells));
+            } else if self.context.format.variants == VariantLayout::GroupColumn {
+                self.ready.extend(variants::read_grouped_row(reader, line, &cells));
+            } else {
+                if !self.product.is_continued_by(reader, &cells) {
+                    self.ready.extend(std::mem::take(&mut self.product).into_items(reader));
                 }
+                self.product.push(reader, line, cells);
             }
         }
         Ok(self.ready.pop_front())
@@ -340,7 +343,7 @@ impl XmlFeed {
         expected.extend(options.entity.dialect.map.iter().map(|(_, name)| name.trim_start_matches("g:")));
         expected.extend(options.kept_columns.iter().map(|name| name.trim_start_matches("g:")));
         if names.iter().any(|name| name == "title") {
-            expected.extend(self.context.format.columns.iter().filter_map(|(_, names)| names.first().copied()));
+            expected.extend(self.context.format.columns.values().filter_map(|names| names.first().map(String::as_str)));
         }
         for name in expected {
             if !names.iter().any(|present| present == name) {
@@ -351,16 +354,12 @@ impl XmlFeed {
     }
 }
 
-impl EntityRowReader<Item> for XmlFeed {
-    fn plan_notes(&self) -> Vec<String> {
-        self.context.plan_notes(None)
-    }
-
-    fn next_row(&mut self) -> Result<Option<EntityRow<Item>>> {
+impl EntityRowReader for XmlFeed {
+    fn next_row(&mut self) -> Result<Option<EntityRow>> {
         while let Some(SourceRow { line, record }) = self.items.next_item()? {
             let (mut names, mut cells): (Vec<String>, Cells) = match record {
                 Ok(elements) => elements.into_iter().unzip(),
-                Err(reason) => return Ok(Some(EntityRow { line, id: None, update: Err(reason) })),
+                Err(reason) => return Ok(Some(EntityRow::new(line, Err(reason)))),
             };
             self.add_absent_elements(&mut names, &mut cells);
             let columns = match self.columns.take() {

@@ -4,7 +4,7 @@ use crate::columns::ColumnMapping;
 use crate::detection::TableSample;
 use crate::entities;
 use crate::error::{IngestError, Result};
-use crate::feeds::{self, FeedFormat, FeedOptions};
+use crate::feeds::{self, DetectedFeed, FeedFormat, FeedOptions};
 use crate::file::InputFile;
 use crate::folders;
 use crate::plausibility::CatalogProbe;
@@ -30,14 +30,10 @@ pub enum ItemFormat {
 /// A file of items whose format is known. It can be opened several times.
 #[derive(Clone, Debug)]
 pub enum ItemFile {
-    /// A JSON Lines or Parquet file, whose rows are read as JSON objects with one item each.
-    Objects(InputFile),
-    /// A CSV file with one item on each line.
-    Table(InputFile),
-    /// A CSV file in the format of a shop system or a product feed.
-    FeedTable(InputFile, &'static FeedFormat),
-    /// A product feed in XML.
-    FeedXml(InputFile, &'static FeedFormat),
+    /// A table, or a file of JSON Lines or Parquet, with one item in each row.
+    Plain(InputFile),
+    /// The export of a shop system, or a product feed.
+    Feed(InputFile, DetectedFeed),
     /// The CSV files in which each line sets one property of one item. They are read together as one source, because
     /// the properties of an item may be spread over several files.
     Properties(Vec<(InputFile, ColumnMapping)>),
@@ -63,12 +59,12 @@ pub fn classify(inputs: Vec<InputFile>, format: ItemFormat, options: &FeedOption
     for input in inputs {
         if let Some(feed) = classify_feed(&input, format, options)? {
             files.push(feed);
-        } else if has_json_objects(&input) {
-            files.push(ItemFile::Objects(input));
-        } else if let Some(columns) = PropertyTableSource::detect_columns(&input, &options.entity)? {
+        } else if !has_json_objects(&input)
+            && let Some(columns) = PropertyTableSource::detect_columns(&input, &options.entity)?
+        {
             property_tables.push((input, columns));
         } else {
-            files.push(ItemFile::Table(input));
+            files.push(ItemFile::Plain(input));
         }
     }
     if !property_tables.is_empty() {
@@ -94,8 +90,7 @@ fn classify_feed(input: &InputFile, format: ItemFormat, options: &FeedOptions) -
         }
         ItemFormat::Plain => None,
     };
-    let to_file = if is_xml { ItemFile::FeedXml } else { ItemFile::FeedTable };
-    Ok(feed_format.map(|format| to_file(input.clone(), format)))
+    Ok(feed_format.map(|format| ItemFile::Feed(input.clone(), DetectedFeed { format, is_xml })))
 }
 
 impl ItemFile {
@@ -104,14 +99,11 @@ impl ItemFile {
     /// # Errors
     /// The file cannot be read, or the options do not fit it.
     pub fn open(&self, options: &FeedOptions) -> Result<ItemSource> {
-        Ok(match self.clone() {
-            ItemFile::Objects(input) => Box::new(entities::open_items(input, UploadFormat::Jsonl, &options.entity)?),
-            ItemFile::Table(input) => Box::new(entities::open_items(input, UploadFormat::Csv, &options.entity)?),
-            ItemFile::FeedTable(input, format) | ItemFile::FeedXml(input, format) => {
-                Box::new(feeds::open(input, format, options)?)
-            }
-            ItemFile::Properties(tables) => Box::new(PropertyTableSource::new(tables, options.entity.clone())),
-        })
+        Ok(Box::new(match self {
+            ItemFile::Plain(input) => entities::open_items(input.clone(), row_format(input), &options.entity)?,
+            ItemFile::Feed(input, feed) => feeds::open(input.clone(), feed.format, options)?,
+            ItemFile::Properties(tables) => PropertyTableSource::open(tables.clone(), &options.entity),
+        }))
     }
 
     /// Returns sample ids whose presence in the catalog tells whether this file is a catalog or holds the prices and
@@ -120,12 +112,12 @@ impl ItemFile {
     /// # Errors
     /// The file cannot be read.
     pub fn store_probe(&self, options: &FeedOptions) -> Result<Option<Box<CatalogProbe>>> {
-        let (ItemFile::Objects(input) | ItemFile::Table(input)) = self else { return Ok(None) };
+        let ItemFile::Plain(input) = self else { return Ok(None) };
         Ok(TableSample::read(input, &options.entity.dialect, row_format(input))?.plan_items().store_probe)
     }
 
     pub fn is_feed(&self) -> bool {
-        matches!(self, ItemFile::FeedTable(..) | ItemFile::FeedXml(..))
+        matches!(self, ItemFile::Feed(..))
     }
 
     /// Returns true if the file may have been cut inside its last cell, which is the case for an uncompressed table
@@ -135,11 +127,11 @@ impl ItemFile {
     /// The file cannot be read.
     pub fn may_be_cut_short(&self) -> Result<bool> {
         let tables: Vec<&InputFile> = match self {
-            ItemFile::Objects(_) | ItemFile::FeedXml(..) => Vec::new(),
-            ItemFile::Table(input) | ItemFile::FeedTable(input, _) => vec![input],
+            ItemFile::Feed(_, feed) if feed.is_xml => Vec::new(),
+            ItemFile::Plain(input) | ItemFile::Feed(input, _) => vec![input],
             ItemFile::Properties(tables) => tables.iter().map(|(input, _)| input).collect(),
         };
-        for input in tables.into_iter().filter(|input| !input.is_compressed()) {
+        for input in tables.into_iter().filter(|input| !input.is_compressed() && !has_json_objects(input)) {
             if !ends_with_line_break(input)? {
                 return Ok(true);
             }

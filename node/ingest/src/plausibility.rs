@@ -4,7 +4,7 @@
 
 use crate::columns::ATTRIBUTE_PREFIX;
 use crate::detection::ReadingPlan;
-use crate::item_fields::CONTENT_FIELDS;
+use crate::entities::CONTENT_FIELDS;
 use crate::item_lists::{HISTORY_FIELD, IMPRESSION_TYPE};
 use crate::messages::{format_count, pluralize, shorten_quote};
 use crate::rating_scale::{RatingScaleAction, check_rating_scale, values_by_type};

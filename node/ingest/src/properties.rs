@@ -5,15 +5,17 @@
 //! partitioned by hash and the files are read once per partition.
 
 use crate::columns::{self, ColumnMapping};
-use crate::entities::{self, EntityReadOptions, TableRow};
+use crate::detection::ReadingPlan;
+use crate::entities::{
+    EntityBuilder, EntityReadOptions, EntityRow, EntityRowReader, EntitySource, EntityValues, RowLayout,
+};
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::records::{self, DelimitedReader, DelimitedRecord};
-use crate::row::{EntityUpdate, ImportSource, RejectReason, SourceRow};
+use crate::row::RejectReason;
 use crate::upload::MAX_UPLOAD_INDEX_BYTES;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::Item;
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 
@@ -30,7 +32,6 @@ const MAX_RANGE_BITS: u32 = 32;
 
 /// Reads items from one or more property tables.
 pub struct PropertyTableSource {
-    name: String,
     tables: Vec<(InputFile, ColumnMapping)>,
     options: EntityReadOptions,
     hasher: RandomState,
@@ -46,16 +47,14 @@ pub struct PropertyTableSource {
     max_buffered_bytes: usize,
 }
 
-/// Items whose hashes end in the same `bits` bits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Items whose hashes end in the same `bits` bits. The default is all items.
+#[derive(Clone, Copy, Debug, Default)]
 struct ItemHashRange {
     bits: u32,
     suffix: u64,
 }
 
 impl ItemHashRange {
-    const ALL: ItemHashRange = ItemHashRange { bits: 0, suffix: 0 };
-
     fn contains(self, hash: u64) -> bool {
         hash & ((1 << self.bits) - 1) == self.suffix
     }
@@ -79,53 +78,26 @@ struct TablePass {
 }
 
 /// The properties read so far for one item.
+#[derive(Default)]
 struct ItemProperties {
     /// The number of the item's first line.
     line: u64,
-    properties: BTreeMap<String, PropertyValue>,
-    /// The memory of `properties`.
+    /// The time and the text of each property's newest value.
+    properties: BTreeMap<String, (Option<i64>, String)>,
+    /// The memory of `properties`. Above [`MAX_ITEM_BYTES`] nothing is added, and the item is rejected.
     bytes: usize,
-    /// Set once `bytes` has exceeded [`MAX_ITEM_BYTES`]. The properties are then dropped, and the item is rejected.
-    is_too_large: bool,
-}
-
-/// The newest value of a property.
-struct PropertyValue {
-    timestamp_ms: Option<i64>,
-    text: String,
 }
 
 impl ItemProperties {
-    fn new(line: u64) -> ItemProperties {
-        ItemProperties { line, properties: BTreeMap::new(), bytes: 0, is_too_large: false }
-    }
-
     /// Sets a property, unless it already has a newer value. Of two values with the same time, the later line wins.
-    fn set(&mut self, property: String, value: PropertyValue) {
-        match self.properties.entry(property) {
-            Entry::Vacant(entry) => {
-                self.bytes += ENTRY_BYTES + entry.key().len() + value.text.len();
-                entry.insert(value);
-            }
-            Entry::Occupied(mut stored) if value.timestamp_ms >= stored.get().timestamp_ms => {
-                self.bytes = self.bytes + value.text.len() - stored.get().text.len();
-                stored.insert(value);
-            }
-            Entry::Occupied(_) => {}
-        }
-        self.is_too_large |= self.bytes > MAX_ITEM_BYTES;
-        if self.is_too_large {
-            self.properties.clear();
-            self.bytes = 0;
+    fn set(&mut self, property: &str, timestamp_ms: Option<i64>, text: &str) {
+        let stored = self.properties.get(property);
+        if self.bytes <= MAX_ITEM_BYTES && stored.is_none_or(|(stored_ms, _)| timestamp_ms >= *stored_ms) {
+            self.bytes += text.len() + if stored.is_none() { ENTRY_BYTES + property.len() } else { 0 };
+            let replaced = self.properties.insert(property.to_owned(), (timestamp_ms, text.to_owned()));
+            self.bytes -= replaced.map_or(0, |(_, text)| text.len());
         }
     }
-}
-
-/// One parsed line of a property table.
-struct PropertyLine {
-    item_id: String,
-    property: String,
-    value: PropertyValue,
 }
 
 impl PropertyTableSource {
@@ -142,7 +114,7 @@ impl PropertyTableSource {
         dialect.map.retain(is_table_column);
         let is_requested = dialect.map.iter().any(|(field, _)| field == "property");
         let mut records = dialect.open_records(input)?;
-        match dialect.read_columns(input, &mut records, &columns::PROPERTY_FIELDS, &columns::REQUIRED_PROPERTY_FIELDS) {
+        match dialect.read_columns(input, &mut records, &columns::PROPERTY_FIELDS, &["item_id", "property", "value"]) {
             Ok(table) if is_requested || table.unmapped_columns().is_empty() => {
                 columns::check_map(&item_map, &columns::ITEM_FIELDS)?;
                 Ok(Some(table))
@@ -153,15 +125,30 @@ impl PropertyTableSource {
     }
 
     /// Creates a source that merges the items of all `tables`.
-    pub fn new(tables: Vec<(InputFile, ColumnMapping)>, mut options: EntityReadOptions) -> PropertyTableSource {
+    pub fn open(tables: Vec<(InputFile, ColumnMapping)>, options: &EntityReadOptions) -> EntitySource<Item> {
+        PropertyTableSource::new(tables, options.clone()).into_source()
+    }
+
+    fn into_source(self) -> EntitySource<Item> {
+        let mut notes =
+            Vec::from_iter(self.tables.iter().map(|(_, table)| columns::describe_mapping(&table.mapped_fields())));
+        notes.dedup();
+        notes.push(
+            "each line holds one property: an item that occurs in several lines gets the newest value of each".into(),
+        );
+        let plan = ReadingPlan::from_map(&self.options.dialect.map);
+        let builder = EntityBuilder::new(&self.options, &plan, self.warnings.clone());
+        EntitySource::new(self.tables.iter().map(|(input, _)| input.clone()).collect(), Box::new(self), builder, notes)
+    }
+
+    fn new(tables: Vec<(InputFile, ColumnMapping)>, mut options: EntityReadOptions) -> PropertyTableSource {
         options.dialect.map.retain(|mapped| !is_table_column(mapped));
         let unseen_mapped_properties = options.dialect.map.iter().map(|(_, property)| property.clone()).collect();
         PropertyTableSource {
-            name: tables.iter().map(|(input, _)| input.name()).collect::<Vec<_>>().join(", "),
             tables,
             options,
             hasher: RandomState::new(),
-            pending_ranges: vec![ItemHashRange::ALL],
+            pending_ranges: vec![ItemHashRange::default()],
             pass: None,
             ready_items: Vec::new().into_iter(),
             warnings: ImportWarnings::default(),
@@ -182,7 +169,8 @@ impl PropertyTableSource {
     /// Returns the next record of the pass, moving on to the next file at the end of one.
     fn next_record(&self, pass: &mut TablePass) -> Result<Option<DelimitedRecord>> {
         loop {
-            let record = pass.records.next_record().map_err(|error| IngestError::read_failed(&self.name, &error))?;
+            let name = self.tables[pass.file_index].0.name();
+            let record = pass.records.next_record().map_err(|error| IngestError::read_failed(name, &error))?;
             if let Some(record) = record {
                 return Ok(Some(record));
             }
@@ -194,34 +182,23 @@ impl PropertyTableSource {
         }
     }
 
-    fn parse_line(&self, file_index: usize, fields: &[String]) -> Result<PropertyLine, RejectReason> {
-        let (_, table) = &self.tables[file_index];
-        let timestamp_ms = self.options.timestamp_parser.parse_cell("timestamp", table.cell(fields, "timestamp"))?;
-        let item_id = table.cell_or_empty(fields, "item_id");
-        if item_id.is_empty() {
-            return Err(RejectReason::for_field("item_id", "is empty"));
+    /// Buffers a line's property if its item belongs to this pass. If the buffer is full, defers half of the items to
+    /// a later pass.
+    fn buffer_line(&mut self, pass: &mut TablePass, line: u64, cells: &[String]) -> Result<(), RejectReason> {
+        let (_, table) = &self.tables[pass.file_index];
+        let timestamp_ms = self.options.timestamp_parser.parse_cell("timestamp", table.cell(cells, "timestamp"))?;
+        let required = |field| table.cell(cells, field).ok_or_else(|| RejectReason::for_field(field, "is empty"));
+        let (item_id, property) = (required("item_id")?, required("property")?);
+        self.unseen_mapped_properties.remove(property);
+        if !pass.range.contains(self.hasher.hash_one(item_id)) {
+            return Ok(());
         }
-        let property = table.cell_or_empty(fields, "property");
-        if property.is_empty() {
-            return Err(RejectReason::for_field("property", "is empty"));
-        }
-        let value = PropertyValue { timestamp_ms, text: table.cell_or_empty(fields, "value") };
-        Ok(PropertyLine { item_id, property, value })
-    }
-
-    /// Buffers a property if its item belongs to this pass. If the buffer is full, defers half of the items to a later
-    /// pass.
-    fn buffer_property(&mut self, pass: &mut TablePass, line: u64, parsed: PropertyLine) {
-        let PropertyLine { item_id, property, value } = parsed;
-        if !pass.range.contains(self.hasher.hash_one(&item_id)) {
-            return;
-        }
-        if !pass.items.contains_key(&item_id) {
+        let properties = pass.items.entry(item_id.to_owned()).or_insert_with(|| {
             pass.buffered_bytes += ITEM_BYTES + item_id.len();
-        }
-        let properties = pass.items.entry(item_id).or_insert_with(|| ItemProperties::new(line));
+            ItemProperties { line, ..ItemProperties::default() }
+        });
         pass.buffered_bytes -= properties.bytes;
-        properties.set(property, value);
+        properties.set(property, timestamp_ms, table.cell(cells, "value").unwrap_or_default());
         pass.buffered_bytes += properties.bytes;
 
         let can_split = pass.items.len() > 1 && pass.range.bits < MAX_RANGE_BITS;
@@ -230,6 +207,7 @@ impl PropertyTableSource {
             pass.items.retain(|id, _| pass.range.contains(self.hasher.hash_one(id)));
             pass.buffered_bytes = pass.items.iter().map(|(id, item)| ITEM_BYTES + id.len() + item.bytes).sum();
         }
+        Ok(())
     }
 
     /// Returns the pass in progress, or starts the next one. Returns `None` when all hash ranges are done.
@@ -253,93 +231,42 @@ impl PropertyTableSource {
     }
 
     /// Builds an item by treating its properties as the columns of a single row.
-    fn build_item(&self, id: String, properties: ItemProperties) -> Result<EntityUpdate<Item>, RejectReason> {
-        if properties.is_too_large {
+    fn build_item(&self, id: String, properties: ItemProperties) -> Result<EntityValues, RejectReason> {
+        if properties.bytes > MAX_ITEM_BYTES {
             return Err(RejectReason::for_line(format!("the item's properties take more than {MAX_ITEM_BYTES} bytes")));
         }
         let (names, fields): (Vec<String>, Vec<String>) =
-            properties.properties.into_iter().map(|(name, value)| (name, value.text)).unzip();
+            properties.properties.into_iter().map(|(name, (_, text))| (name, text)).unzip();
         let map: Vec<_> = self.options.dialect.map.iter().filter(|(_, name)| names.contains(name)).cloned().collect();
-        let columns = ColumnMapping::from_header(&self.name, &names, &columns::ITEM_FIELDS, &[], &map)
+        let columns = ColumnMapping::from_header("", &names, &columns::ITEM_FIELDS, &[], &map)
             .map_err(|error| RejectReason::for_line(error.to_string()))?;
-        let attribute_columns = &columns.unmapped_columns();
-        let row = TableRow {
-            columns: &columns,
-            attribute_columns,
-            fields: &fields,
-            timestamp_parser: &self.options.timestamp_parser,
-            warnings: &self.warnings,
-        };
-        let mut update = entities::item_from_row(&row)?;
-        update.record.item_id = id;
-        update.check_removals()?;
-        if let Some(warning) = entities::validate_item(&update.record)? {
-            self.warnings.record(warning);
-        }
-        Ok(update)
+        let mut values = RowLayout::new(columns, &mut Vec::new()).read(fields)?;
+        values.fields.insert("item_id".to_owned(), id.into());
+        Ok(values)
     }
 }
 
-impl ImportSource for PropertyTableSource {
-    type Record = EntityUpdate<Item>;
-
-    fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn total_size(&self) -> u64 {
-        self.tables.iter().map(|(input, _)| input.size_bytes()).sum()
-    }
-
-    fn position(&self) -> u64 {
-        self.tables.iter().map(|(input, _)| input.position()).sum()
-    }
-
-    fn plan_notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-        for (input, table) in &self.tables {
-            notes.push(format!("{}: {}", input.name(), columns::describe_mapping(&table.mapped_fields())));
-        }
-        let name = &self.name;
-        notes.push(format!(
-            "{name}: each line holds one property: an item that occurs in several lines gets the newest value of each"
-        ));
-        notes
-    }
-
-    fn warnings(&self) -> ImportWarnings {
-        self.warnings.clone()
-    }
-
-    fn next_row(&mut self) -> Result<Option<SourceRow<EntityUpdate<Item>>>> {
+impl EntityRowReader for PropertyTableSource {
+    fn next_row(&mut self) -> Result<Option<EntityRow>> {
         loop {
             if let Some((id, properties)) = self.ready_items.next() {
-                return Ok(Some(SourceRow { line: properties.line, record: self.build_item(id, properties) }));
+                return Ok(Some(EntityRow::new(properties.line, self.build_item(id, properties))));
             }
             let Some(mut pass) = self.take_or_start_pass()? else { return Ok(None) };
             let Some(DelimitedRecord { line, fields }) = self.next_record(&mut pass)? else {
                 self.finish_pass(pass);
                 continue;
             };
-            // Every pass sees the bad lines, so only the first pass reports them.
-            let is_first_pass = pass.range.suffix == 0;
-            let mut rejected_row = None;
-            match fields.and_then(|fields| self.parse_line(pass.file_index, &fields)) {
-                Ok(parsed) => {
-                    self.unseen_mapped_properties.remove(&parsed.property);
-                    self.buffer_property(&mut pass, line, parsed);
-                }
-                Err(reason) if is_first_pass => rejected_row = Some(SourceRow { line, record: Err(reason) }),
-                Err(_) => {}
-            }
+            let result = fields.and_then(|cells| self.buffer_line(&mut pass, line, &cells));
             // Several passes yield the items in a random order, in which an upload could not be continued.
             if pass.buffered_bytes > MAX_UPLOAD_INDEX_BYTES && self.tables[pass.file_index].0.is_uploaded() {
                 let message = format!("the items take more than {} MiB of memory", MAX_UPLOAD_INDEX_BYTES >> 20);
                 return Err(IngestError::unreadable(message).with_hint("import the file with `docent import`"));
             }
-            self.pass = Some(pass);
-            if rejected_row.is_some() {
-                return Ok(rejected_row);
+            // Every pass sees the bad lines, so only the first pass reports them.
+            let is_first_pass = self.pass.insert(pass).range.suffix == 0;
+            if let (Err(reason), true) = (result, is_first_pass) {
+                return Ok(Some(EntityRow::new(line, Err(reason))));
             }
         }
     }
@@ -369,7 +296,7 @@ mod tests {
     fn the_properties_of_one_item_are_bounded() {
         let lines: String = (0..MAX_ITEM_BYTES / ENTRY_BYTES).map(|number| format!("big,p{number},1\n")).collect();
         let (_dir, source) = open_table(&format!("item,property,value\n{lines}small,p,1\n"), &[]);
-        let rows = read_entities(source.unwrap());
+        let rows = read_entities(source.unwrap().into_source());
         assert!(rows[0].record.as_ref().unwrap_err().message.contains("properties take more than"));
         assert!(rows[1].record.is_ok());
     }
@@ -379,7 +306,7 @@ mod tests {
         let text = "timestamp,itemid,property,value\n1435460400000,g1,available,0\n1433041200000,g1,available,1\n\
                     1433041200000,g1,categoryid,209\n1433041200000,,x,1\n1433041200000,g2,title,Lamp\n";
         let (_dir, source) = open_table(text, &[("categories", "categoryid")]);
-        let rows = read_entities(source.unwrap());
+        let rows = read_entities(source.unwrap().into_source());
         assert_eq!(rows[0].record.as_ref().unwrap_err().field.as_deref(), Some("item_id"));
         let items: Vec<&Item> = rows[1..].iter().map(|row| row.record.as_ref().unwrap()).collect();
         assert_eq!(items[0].item_id, "g1");
@@ -403,7 +330,8 @@ mod tests {
         let lines = (0..300).map(|n| format!("i{},p{},{n}\n", n % 100, n / 100));
         let text = format!("item,property,value\n{}", lines.collect::<String>());
         let (_dir, source) = open_table(&text, &[]);
-        let rows = read_entities(PropertyTableSource { max_buffered_bytes: 10 * ITEM_BYTES, ..source.unwrap() });
+        let rows =
+            read_entities(PropertyTableSource { max_buffered_bytes: 10 * ITEM_BYTES, ..source.unwrap() }.into_source());
         assert_eq!(rows.len(), 100);
         assert!(rows.iter().all(|row| row.record.as_ref().unwrap().attributes.len() == 3));
         let ids: BTreeSet<&str> = rows.iter().map(|row| row.record.as_ref().unwrap().item_id.as_str()).collect();

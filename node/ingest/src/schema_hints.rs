@@ -1,14 +1,11 @@
 //! Suggests the lines of the schema that keep out of lists what a user cannot use.
 
-use crate::columns::normalize_name;
+use crate::names;
 use docent_proto::v1::Event;
 use std::collections::BTreeSet;
 
 /// Event types that usually connect two people.
 const SOCIAL_TYPES: [&str; 3] = ["follow", "friend", "subscribe"];
-const SERIES_SYNONYMS: [&str; 6] = ["series", "seriesname", "seriesid", "seriestitle", "show", "showid"];
-const PART_SYNONYMS: [&str; 8] =
-    ["seriesindex", "seriesposition", "seriesnumber", "volume", "volumenumber", "episode", "episodenumber", "part"];
 
 /// Returns a note if the items of some events seem to be users.
 pub fn suggest_users_are_items<'a>(events: impl Iterator<Item = &'a Event>) -> Option<String> {
@@ -31,8 +28,8 @@ pub fn suggest_users_are_items<'a>(events: impl Iterator<Item = &'a Event>) -> O
 /// Returns a note if the names of item attributes suggest the parts of series.
 pub fn suggest_series<'a>(attributes: impl Iterator<Item = &'a str>) -> Option<String> {
     let attributes = BTreeSet::from_iter(attributes);
-    let name = attributes.iter().find(|name| SERIES_SYNONYMS.contains(&normalize_name(name).as_str()))?;
-    let part = attributes.iter().find(|name| PART_SYNONYMS.contains(&normalize_name(name).as_str()))?;
+    let name = attributes.iter().find(|name| names::has(names::SERIES, name))?;
+    let part = attributes.iter().find(|name| names::has(names::SERIES_PART, name))?;
     Some(format!(
         "if users take the parts of a series in order, the schema needs the line series = [{name:?}, {part:?}]"
     ))

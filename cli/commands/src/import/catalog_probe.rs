@@ -1,6 +1,7 @@
-//! Checks whether the events of an import find their items, by looking up a few of them.
+//! Reads a few items, to learn which attributes the catalog has, and whether the events of an import find their items.
 
 use docent_client::{ClusterClient, GrpcClient};
+use docent_ingest::catalog::CollectionAttributes;
 use docent_ingest::plausibility::{CatalogProbe, ReadingCheck};
 use docent_proto::v1;
 use docent_types::item::{Item, ItemState};
@@ -23,6 +24,23 @@ pub async fn read_first_items(cluster: &ClusterClient) -> Result<Vec<Item>> {
         }
         request = v1::ListItemsRequest { cursor: page.next_cursor, ..v1::ListItemsRequest::default() };
     }
+}
+
+/// Samples the attributes of the stored items. The errors are those of [`read_first_items`].
+pub async fn sample_attributes(cluster: &ClusterClient) -> Result<CollectionAttributes> {
+    let mut collection = CollectionAttributes::default();
+    let mut cursor = String::new();
+    let mut item_count = 0;
+    for _ in 0..CollectionAttributes::MAX_SAMPLE_PAGES {
+        let request = v1::ListItemsRequest { cursor, limit: CollectionAttributes::SAMPLE_ITEMS, prefix: String::new() };
+        let page = cluster.call_idempotent(GrpcClient::list_items, request).await?;
+        item_count += collection.add_sample(page.items.iter().map(|item| &item.attributes));
+        cursor = page.next_cursor;
+        if cursor.is_empty() || item_count >= CollectionAttributes::SAMPLE_ITEMS {
+            break;
+        }
+    }
+    Ok(collection)
 }
 
 /// Looks up the ids of a probe. The errors are those of [`read_first_items`].

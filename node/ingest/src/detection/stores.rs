@@ -6,7 +6,7 @@ use super::plan::ReadingPlan;
 use super::sample::TableSample;
 use crate::cells::parse_price;
 use crate::columns::{ATTRIBUTE_PREFIX, ITEM_FIELDS, PROPERTY_FIELDS, strip_type_suffix};
-use crate::item_fields::CONTENT_FIELDS;
+use crate::entities::CONTENT_FIELDS;
 use crate::plausibility::{CatalogProbe, ReadingCorrection, SuspectedStores};
 use docent_types::store_row::STORE_CODE;
 use std::collections::{BTreeSet, HashSet};
@@ -85,7 +85,7 @@ impl TableSample {
     fn has_prices_or_stock(&self, column: usize) -> bool {
         let Some(cell) = self.values(column).next() else { return false };
         let is_amount = cell.replace(',', ".").parse::<f64>().is_ok() || parse_price(cell).is_some();
-        is_amount || self.named(names::STOCK).contains(&column)
+        is_amount || self.stock_columns().contains(&column)
     }
 
     /// If a quarter of the rows repeat an id, returns the first candidate whose recurring values tell nearly all apart.

@@ -1,15 +1,14 @@
 //! Recognizes the format of a feed by its header, and finds the column of each field.
 
 use super::FeedContext;
-use super::formats::{
-    DIMENSION, ESSENTIAL_FIELDS, FEED_FORMATS, FeedField, FeedFormat, MAPPABLE_FIELDS, PRESTASHOP, SHOPIFY_INVENTORY,
-    STORE_STOCK, WOOCOMMERCE, WOOCOMMERCE_ADDITIONS, WOOCOMMERCE_ORDER, prestashop_names,
-};
+use super::formats::{FEED_FORMATS, FeedField, FeedFormat, MAPPABLE_FIELDS, SHOPIFY_INVENTORY};
+use crate::catalog::attribute_name;
 use crate::columns::{self, ColumnMapping};
-use crate::detection::names::{CATEGORY, TITLE};
+use crate::entities::make_names_distinct;
 use crate::error::{IngestError, Result};
 use crate::messages::shorten_quote;
-use docent_types::limits::MAX_NAME_BYTES;
+use crate::names::{self, normalize_name};
+use crate::numbers::NumberFormat;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
@@ -18,56 +17,35 @@ const MAX_OPTIONS: usize = 20;
 /// The most unused columns that a note names.
 const MAX_LISTED_COLUMNS: usize = 100;
 
-/// The names under which plugins and other exporters write an item's content, in lists that spaces separate.
-const COMMON_CONTENT_NAMES: [(FeedField, &[&str]); 3] = [
-    (FeedField::Title, &[TITLE, "title name posttitle"]),
-    (FeedField::Categories, &[CATEGORY, "productcat taxproductcat categorynames categorypath"]),
-    (FeedField::Description, &["productdescription description longdescription postcontent content postexcerpt"]),
-];
-
-/// Returns the form in which names are compared: `g:image_link` and `Image Link` are both `imagelink`.
-fn normalize(name: &str) -> String {
-    let name = name.trim_start_matches("g:");
-    name.chars().filter(|character| character.is_alphanumeric()).flat_map(char::to_lowercase).collect()
-}
-
-/// Turns the name of a column or an option into one that filters can use without quotes, such as `shoe_size`.
-pub(crate) fn attribute_name(name: &str) -> String {
-    let name = name.trim_start_matches("g:").to_lowercase();
-    let words: Vec<&str> = name.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).collect();
-    let name = words.join("_");
-    name[..name.floor_char_boundary(MAX_NAME_BYTES)].to_owned()
-}
-
 /// The index of each column, by its normalized name.
 struct ColumnIndexes(HashMap<String, usize>);
 
 impl ColumnIndexes {
     fn new(header: &[String], format: &FeedFormat) -> ColumnIndexes {
         let mut indexes = HashMap::new();
-        for (index, name) in header.iter().enumerate() {
-            indexes.entry(normalize(name)).or_insert(index);
-        }
-        for (index, name) in names_by_position(header, format).into_iter().enumerate() {
-            indexes.entry(normalize(name)).or_insert(index);
+        let names = header.iter().enumerate().chain(names_by_position(header, format).into_iter().enumerate());
+        for (index, name) in names {
+            indexes.entry(normalize_name(name)).or_insert(index);
         }
         indexes.remove("");
         ColumnIndexes(indexes)
     }
 
     fn get(&self, name: &str) -> Option<usize> {
-        self.0.get(&normalize(name)).copied()
+        self.0.get(&normalize_name(name)).copied()
     }
 
     /// Returns the columns of each field that the header has, in the format's order of preference.
     fn find_fields(&self, format: &FeedFormat) -> BTreeMap<FeedField, Vec<usize>> {
         let mut fields = BTreeMap::new();
-        for (field, names) in format.columns {
-            let indexes: Vec<usize> = names.iter().filter_map(|name| self.get(name)).collect();
-            if !indexes.is_empty() {
-                fields.insert(*field, indexes);
-            }
+        for (field, names) in &format.columns {
+            fields.insert(*field, Vec::from_iter(names.iter().filter_map(|name| self.get(name))));
         }
+        if format.is_stock_file {
+            let usual = names::STOCK_COUNT.split(' ').filter_map(|name| self.get(name));
+            fields.entry(FeedField::Quantity).or_insert_with(|| usual.collect());
+        }
+        fields.retain(|_, indexes| !indexes.is_empty());
         fields
     }
 
@@ -75,8 +53,8 @@ impl ColumnIndexes {
     fn find_options(&self, format: &FeedFormat) -> Vec<OptionColumns> {
         let mut options = Vec::new();
         for number in 1..=MAX_OPTIONS {
-            for (name, value) in format.option_columns {
-                let [name, value] = [name, value].map(|pattern| self.get(&pattern.replace("{}", &number.to_string())));
+            for patterns in &format.option_columns {
+                let [name, value] = patterns.each_ref().map(|name| self.get(&name.replace("{}", &number.to_string())));
                 if let (Some(name), Some(value)) = (name, value) {
                     options.push(OptionColumns { name, value });
                 }
@@ -87,40 +65,39 @@ impl ColumnIndexes {
 }
 
 /// Returns the English names of a translated header's first columns, if the format has a fixed order.
-fn names_by_position(header: &[String], format: &FeedFormat) -> Vec<&'static str> {
-    if format.name == WOOCOMMERCE.name {
-        woocommerce_names(header)
-    } else if format.name == PRESTASHOP.name {
-        prestashop_names(header)
-    } else {
-        Vec::new()
-    }
-}
-
-/// Returns the English names of the first columns of a complete WooCommerce export in any language, or none for another
-/// header. Such an export has four adjacent columns whose names end in a unit, at a position that gives its version.
-fn woocommerce_names(header: &[String]) -> Vec<&'static str> {
-    for missing_count in 0..=WOOCOMMERCE_ADDITIONS.len() {
-        let missing = &WOOCOMMERCE_ADDITIONS[..missing_count];
-        let names: Vec<&str> = WOOCOMMERCE_ORDER.into_iter().filter(|name| !missing.contains(name)).collect();
-        let has_units_in_place =
-            names.iter().zip(header).all(|(name, column)| (*name == DIMENSION) == column.ends_with([')', '）']));
-        if header.len() >= names.len() && has_units_in_place {
+fn names_by_position<'a>(header: &[String], format: &'a FeedFormat) -> Vec<&'a String> {
+    for missing_count in 0..=format.added_columns.len() {
+        let missing = &format.added_columns[..missing_count];
+        let names: Vec<&String> = format.column_order.iter().filter(|name| !missing.contains(name)).collect();
+        // The names of WooCommerce's four dimensions end in a unit, at a position that gives its version.
+        let has_units_in_place = header.len() >= names.len()
+            && names.iter().zip(header).all(|(name, column)| (*name == "(unit)") == column.ends_with([')', '）']));
+        let is_in_order = if format.name == "prestashop" { is_prestashop_list(header) } else { has_units_in_place };
+        if is_in_order {
             return names;
         }
     }
     Vec::new()
 }
 
+/// The first name of PrestaShop's product list is never translated, and those of its prices begin with the same word.
+fn is_prestashop_list(header: &[String]) -> bool {
+    let [id, image, _, _, _, net_price, gross_price, _, rest @ ..] = header else { return false };
+    id == "Product ID"
+        && ["Im", "Bild", "Obr", "Afb"].iter().any(|start| image.starts_with(start))
+        && net_price.split(' ').next() == gross_price.split(' ').next()
+        && rest.len() <= 2
+}
+
 /// Returns the format that a header belongs to, if any.
 pub(super) fn recognize(header: &[String]) -> Option<&'static FeedFormat> {
-    FEED_FORMATS.into_iter().find(|format| {
+    FEED_FORMATS.iter().find(|format| {
         let indexes = ColumnIndexes::new(header, format);
         let fields = indexes.find_fields(format);
         let has_signature = format.signatures.iter().any(|set| set.iter().all(|field| fields.contains_key(field)));
         let is_distinct = format.distinctive_columns.is_empty()
             || format.distinctive_columns.iter().any(|name| indexes.get(name).is_some());
-        let has_foreign_column = format.only_further_columns.is_some_and(|further| {
+        let has_foreign_column = format.only_further_columns.as_ref().is_some_and(|further| {
             let further_count = further.iter().filter_map(|name| indexes.get(name)).count();
             fields.values().flatten().count() + further_count < indexes.0.len()
         });
@@ -135,12 +112,12 @@ pub(super) fn recognize(header: &[String]) -> Option<&'static FeedFormat> {
 /// and `price` are also those of files that are no feeds, whose `name` or `genres` must not become attributes.
 fn is_better_read_plain(header: &[String], feed_fields: &BTreeMap<FeedField, Vec<usize>>) -> bool {
     let Ok(plain) = ColumnMapping::from_header("", header, &columns::ITEM_FIELDS, &[], &[]) else { return false };
-    let has_docent_id = plain.column_name("item_id").is_some_and(|name| normalize(name) == "itemid");
+    let has_docent_id = plain.column_name("item_id").is_some_and(|name| normalize_name(name) == "itemid");
     let mut content_fields = MAPPABLE_FIELDS.iter().filter(|(_, field)| *field != FeedField::ChosenId);
     let has_further_field =
         content_fields.any(|(name, field)| plain.has_field(name) && !feed_fields.contains_key(field));
     // Google's inventory of stores has no images or groups, but someone may have added titles to it.
-    let may_have_stores = header.iter().any(|name| normalize(name) == "storecode")
+    let may_have_stores = header.iter().any(|name| normalize_name(name) == "storecode")
         && !feed_fields.contains_key(&FeedField::Image)
         && !feed_fields.contains_key(&FeedField::Group);
     has_docent_id || has_further_field || may_have_stores || plain.has_field("is_taken_down")
@@ -170,7 +147,7 @@ pub(super) struct OptionColumns {
 }
 
 /// What each column of a feed holds.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct FeedColumns {
     header: Vec<String>,
     fields: BTreeMap<FeedField, Vec<usize>>,
@@ -183,6 +160,9 @@ pub(super) struct FeedColumns {
     pub(super) store_quantities: Range<usize>,
     /// Whether the column of the categories is the format's own, and thus has its syntax.
     pub(super) has_own_categories: bool,
+    /// The separators of the columns of amounts, by index.
+    pub(super) number_formats: BTreeMap<usize, NumberFormat>,
+    pub(super) notes: Vec<String>,
 }
 
 impl FeedColumns {
@@ -209,28 +189,21 @@ impl FeedColumns {
         }
 
         let options = indexes.find_options(format);
-        let has_store_columns = format.name == SHOPIFY_INVENTORY.name && !fields.contains_key(&FeedField::Quantity);
+        let has_store_columns = format.name == SHOPIFY_INVENTORY && !fields.contains_key(&FeedField::Quantity);
         let store_quantities = match indexes.get("COO") {
             Some(index) if has_store_columns => index + 1..header.len(),
             _ => 0..0,
         };
-        let mut columns = FeedColumns {
-            header,
-            fields,
-            attributes: Vec::new(),
-            options,
-            has_variant_ids,
-            store_quantities,
-            has_own_categories,
-        };
+        let mut columns = FeedColumns { header, fields, options, store_quantities, ..FeedColumns::default() };
+        (columns.has_variant_ids, columns.has_own_categories) = (has_variant_ids, has_own_categories);
         columns.check_has_id(context)?;
-        if format.name == STORE_STOCK.name && !columns.has(FeedField::Store) && !columns.has(FeedField::Market) {
+        if format.name == "store-stock" && !columns.has(FeedField::Store) && !columns.has(FeedField::Market) {
             return Err(IngestError::invalid_options(format!("no column of {} names a store", context.name))
                 .with_hint("choose no format, and map the column to attributes.store_code"));
         }
-        for (attribute, names) in format.attribute_columns {
+        for (attribute, names) in &format.attribute_columns {
             let index = names.iter().find_map(|name| indexes.get(name));
-            columns.attributes.extend(index.map(|index| ((*attribute).to_owned(), index)));
+            columns.attributes.extend(index.map(|index| (attribute.clone(), index)));
         }
         if !format.is_stock_file {
             columns.find_missing_content(&indexes);
@@ -240,14 +213,26 @@ impl FeedColumns {
             copied.push(find_named_column(context, &columns.header, &indexes, column)?);
         }
         for index in copied {
-            columns.attributes.push((attribute_name(&columns.header[index]), index));
+            if columns.attributes.iter().all(|known| *known != (attribute_name(&columns.header[index]), index)) {
+                columns.attributes.push((attribute_name(&columns.header[index]), index));
+            }
         }
+        columns.attributes.retain(|(name, _)| !name.is_empty());
+        // The format's own image keeps its name.
+        let own_image = columns.indexes(FeedField::Image).first().map(|index| ("image".to_owned(), *index));
+        let mut named = Vec::from_iter(own_image.iter().cloned().chain(columns.attributes));
+        columns.notes = make_names_distinct(&mut named);
+        columns.attributes = named.split_off(own_image.iter().count());
         Ok(columns)
     }
 
     /// Takes the content for which the format has no column from unused columns with common names.
     fn find_missing_content(&mut self, indexes: &ColumnIndexes) {
-        for (field, lists) in COMMON_CONTENT_NAMES {
+        for (field, lists) in [
+            (FeedField::Title, [names::TITLE, names::ITEM_TITLE]),
+            (FeedField::Categories, [names::CATEGORY, ""]),
+            (FeedField::Description, [names::ITEM_DESCRIPTION, names::DESCRIPTION]),
+        ] {
             if self.has(field) {
                 continue;
             }
@@ -290,13 +275,18 @@ impl FeedColumns {
 
     /// Returns the number of cells that a row must have at least.
     pub(super) fn min_cell_count(&self) -> usize {
-        let essential = ESSENTIAL_FIELDS.iter().filter_map(|field| self.fields.get(field)).flatten();
+        let essential = self.fields.iter().filter(|(field, _)| field.is_essential()).flat_map(|(_, indexes)| indexes);
         essential.map(|index| index + 1).fold(self.store_quantities.end, usize::max)
     }
 
     /// Returns the name of a field's first column, for messages.
     pub(super) fn name(&self, field: FeedField) -> &str {
         self.fields.get(&field).map_or("id", |indexes| &self.header[indexes[0]])
+    }
+
+    /// Returns the indexes of a field's columns, the best first.
+    pub(super) fn indexes(&self, field: FeedField) -> &[usize] {
+        self.fields.get(&field).map_or(&[], Vec::as_slice)
     }
 
     /// Returns a field's text in a row, which may be empty, or `None` if the file has no column for it.

@@ -3,23 +3,18 @@
 //! A variant usually has no page of its own, and is then not shown. Its configurable product stands for it in lists,
 //! and therefore gets the lowest price, the stock and the options of all variants.
 
-use super::formats::FeedField;
+use super::formats::{ACTIVE, FeedField};
 use super::offer::{MAX_LIST_VALUES, Offer, RowReader};
 use super::terms::{Stock, VariantPrice};
 use super::variants::{read_item_id, to_entity_row};
-use super::{FeedColumns, FeedContext, TableRows};
+use super::{FeedColumns, RowIndex};
 use crate::entities::EntityRow;
-use crate::error::Result;
-use crate::row::{RejectReason, SourceRow};
-use crate::warnings::ImportWarnings;
-use docent_proto::v1::Item;
+use crate::row::RejectReason;
 use docent_types::limits::{MAX_ID_BYTES, MAX_NAME_BYTES};
 use std::collections::HashMap;
 
 /// The approximate memory of an entry of a [`SkuIndex`], without its SKUs.
 const ENTRY_BYTES: usize = 400;
-/// The types of products whose quantity is always 0, because their parts are counted instead.
-const COMPOSITE_TYPES: [&str; 3] = ["configurable", "grouped", "bundle"];
 /// The root of the category tree, unless the shop has renamed it.
 const DEFAULT_ROOT: &str = "Default Category";
 
@@ -42,32 +37,21 @@ pub(super) struct SkuIndex {
     bytes: usize,
 }
 
-impl SkuIndex {
-    /// Reads all rows, because variants come before their product. Bad rows are left to the second pass to report.
-    pub(super) fn read(rows: &mut TableRows, context: &FeedContext, columns: &FeedColumns) -> Result<SkuIndex> {
-        let silent_context = FeedContext { warnings: ImportWarnings::default(), ..context.clone() };
-        let reader = RowReader { context: &silent_context, columns };
-        let mut index = SkuIndex::default();
-        while let Some(SourceRow { line, record }) = rows.next_row(reader)? {
-            let Ok(cells) = record else { continue };
-            index.add_row(reader, line, &cells);
-            rows.check_index_size(index.bytes)?;
-        }
-        Ok(index)
-    }
-
-    fn add_row(&mut self, reader: RowReader<'_>, line: u64, cells: &[String]) {
+impl RowIndex for SkuIndex {
+    fn add_row(&mut self, reader: RowReader<'_>, line: u64, cells: &[String]) -> usize {
         let sku = reader.columns.filled_cell(cells, FeedField::Id);
         // A longer SKU is rejected later, and must not be copied for each of its variants.
-        let Some(sku) = sku.filter(|sku| sku.len() <= MAX_ID_BYTES) else { return };
+        let Some(sku) = sku.filter(|sku| sku.len() <= MAX_ID_BYTES) else { return self.bytes };
         let has_store_view = reader.columns.filled_cell(cells, FeedField::StoreView).is_some();
         if self.main_rows.get(sku).is_some_and(|earlier| has_store_view || !earlier.has_store_view) {
-            return;
+            return self.bytes;
         }
         let row = MainRow {
             line,
             has_store_view,
-            is_enabled: reader.is_published(cells),
+            is_enabled: reader
+                .read_status(cells, FeedField::IsPublished)
+                .is_ok_and(|word| word.unwrap_or(ACTIVE) == ACTIVE),
             price: reader.read_price(cells),
             stock: reader.read_stock(cells),
         };
@@ -77,10 +61,10 @@ impl SkuIndex {
             self.bytes += ENTRY_BYTES + variant.sku.len() + sku.len();
             self.parents.entry(variant.sku).or_insert_with(|| sku.to_owned());
         }
+        self.bytes
     }
 
-    /// Reads a product or a variant. Returns `None` if the row is left out.
-    pub(super) fn read_row(&self, reader: RowReader<'_>, line: u64, cells: &[String]) -> Option<EntityRow<Item>> {
+    fn read_row(&self, reader: RowReader<'_>, line: u64, cells: &[String]) -> Option<EntityRow> {
         let sku = reader.columns.cell(cells, FeedField::Id).unwrap_or_default();
         let has_store_view = reader.columns.filled_cell(cells, FeedField::StoreView).is_some();
         let is_further_row = match self.main_rows.get(sku) {
@@ -107,7 +91,9 @@ impl SkuIndex {
         }
         Some(to_entity_row(reader, line, id, offer))
     }
+}
 
+impl SkuIndex {
     fn read_offer(&self, reader: RowReader<'_>, sku: &str, cells: &[String]) -> Result<Offer, RejectReason> {
         let mut offer = reader.read_content(cells)?;
         let variants = listed_variants(reader.columns, cells);
@@ -132,7 +118,8 @@ impl SkuIndex {
             options.extend(variant.options);
         }
         let mut stock = reader.read_stock(cells);
-        if reader.columns.cell(cells, FeedField::RowType).is_some_and(|name| COMPOSITE_TYPES.contains(&name)) {
+        let row_type = reader.columns.cell(cells, FeedField::RowType).unwrap_or_default();
+        if reader.context.format.composite_types.iter().any(|name| name == row_type) {
             stock = stock.with_parts(variant_stock);
         }
         reader.set_named_values(&mut offer, options);

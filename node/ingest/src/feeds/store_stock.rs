@@ -2,13 +2,11 @@
 
 use super::Cells;
 use super::formats::FeedField;
-use super::header::cell_text;
 use super::offer::{Offer, RowReader};
 use super::terms::Stock;
 use super::variants::{read_item_id, to_entity_row};
-use crate::entities::EntityRow;
+use crate::entities::{EntityRow, Origin};
 use crate::row::RejectReason;
-use docent_proto::v1::Item;
 use std::collections::BTreeMap;
 
 /// The limit on a product's variants times its locations in Shopify's inventory, whose updates are in memory together.
@@ -22,18 +20,13 @@ pub(super) fn read_store_code<'a>(reader: RowReader<'_>, cells: &'a [String]) ->
     (!is_default_source).then_some(store_code)
 }
 
-pub(super) fn assign_to_store(row: EntityRow<Item>, store_code: Option<&str>) -> EntityRow<Item> {
-    let Some(store_code) = store_code else { return row };
-    EntityRow { update: row.update.and_then(|update| update.for_store(store_code.to_owned())), ..row }
-}
-
 /// Adds up the rows of one product in Shopify's inventory. Each item gets its total, and a row for each location.
-pub(super) fn sum_variants(reader: RowReader<'_>, rows: &[(u64, Cells)], is_truncated: bool) -> Vec<EntityRow<Item>> {
+pub(super) fn sum_variants(reader: RowReader<'_>, rows: &[(u64, Cells)], is_truncated: bool) -> Vec<EntityRow> {
     let columns = reader.columns;
     let Some(&(line, _)) = rows.first() else { return Vec::new() };
     if is_truncated || rows.len() * columns.store_quantities.len() > MAX_PRODUCT_QUANTITIES {
         let message = format!("the product is too large; it may have {MAX_PRODUCT_QUANTITIES} quantities");
-        return vec![EntityRow { line, id: None, update: Err(RejectReason::for_line(message)) }];
+        return vec![EntityRow::new(line, Err(RejectReason::for_line(message)))];
     }
 
     let mut sums: BTreeMap<(&str, Option<&str>), Stock> = BTreeMap::new();
@@ -50,9 +43,10 @@ pub(super) fn sum_variants(reader: RowReader<'_>, rows: &[(u64, Cells)], is_trun
     }
     let mut items = Vec::new();
     for ((id, location), stock) in sums {
-        let mut offer = Offer::default();
+        let store_code = location.map(str::to_owned);
+        let mut offer = Offer { origin: Origin::ShopExport, store_code, ..Offer::default() };
         reader.set_stock(&mut offer, stock);
-        items.push(assign_to_store(to_entity_row(reader, line, id, Ok(offer)), location));
+        items.push(to_entity_row(reader, line, id, Ok(offer)));
     }
     items
 }
@@ -64,5 +58,5 @@ fn read_locations<'a>(reader: RowReader<'a>, cells: &'a [String]) -> Vec<(&'a st
         return vec![(columns.cell(cells, FeedField::Store).unwrap_or_default(), reader.read_stock(cells))];
     }
     let indexes = columns.store_quantities.clone();
-    indexes.map(|index| (&*columns.header()[index], reader.read_counted_stock(cell_text(&cells[index])))).collect()
+    indexes.map(|index| (&*columns.header()[index], reader.read_counted_stock(cells, index))).collect()
 }

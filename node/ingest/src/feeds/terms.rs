@@ -1,15 +1,14 @@
 //! Reads what a variant costs and whether it can be ordered.
 
-use super::formats::{FeedField, QUANTITY_NAMES};
+use super::formats::FeedField;
+use super::header::cell_text;
 use super::offer::{Offer, RowReader};
+use crate::catalog::stock::Availability;
 use crate::cells;
-use crate::time::TimestampParser;
+use crate::numbers::NumberFormat;
 use docent_types::DAY_MS;
 use docent_types::schema::attribute::parse_number;
-use std::collections::BTreeMap;
 
-/// WooCommerce writes the hour without a leading zero, and Magento writes American dates.
-const SALE_TIME_FORMATS: [&str; 3] = ["%Y-%m-%d %H:%M:%S", "%m/%d/%y", "%m/%d/%y, %I:%M %p"];
 /// How PrestaShop writes that a sale has no start or no end.
 const ZERO_DATE: &str = "0000-00-00";
 /// What Shopify writes as the quantity of a variant that a location never has.
@@ -42,38 +41,6 @@ impl VariantPrice {
     }
 }
 
-/// Whether a variant can be ordered. The order is from worst to best.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Availability {
-    OutOfStock,
-    Preorder,
-    Backorder,
-    InStock,
-}
-
-impl Availability {
-    /// Reads the words of all formats, and flags. Some feeds have spaces in place of the underscores.
-    fn parse(text: &str) -> Option<Availability> {
-        match text.to_lowercase().replace([' ', '_', '-'], "").as_str() {
-            "instock" | "limitedavailability" | "1" => Some(Availability::InStock),
-            "outofstock" | "discontinued" | "0" => Some(Availability::OutOfStock),
-            "preorder" => Some(Availability::Preorder),
-            "backorder" | "onbackorder" | "availablefororder" | "ondisplaytoorder" => Some(Availability::Backorder),
-            _ if cells::parse_flag(text)? => Some(Availability::InStock),
-            _ => Some(Availability::OutOfStock),
-        }
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Availability::OutOfStock => "out_of_stock",
-            Availability::Preorder => "preorder",
-            Availability::Backorder => "backorder",
-            Availability::InStock => "in_stock",
-        }
-    }
-}
-
 /// The stock of a variant, or of all variants of a product.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stock {
@@ -84,11 +51,6 @@ pub(super) struct Stock {
 }
 
 impl Stock {
-    fn from_count(count: f64) -> Stock {
-        let availability = if count > 0.0 { Availability::InStock } else { Availability::OutOfStock };
-        Stock { availability: Some(availability), quantity: Some(count.max(0.0).ceil() as u64) }
-    }
-
     /// Returns the stock of a product that is sold as one of its `parts`, unless it is marked as sold out itself.
     pub(super) fn with_parts(self, parts: Stock) -> Stock {
         Stock { availability: self.availability.into_iter().chain(parts.availability).min(), quantity: parts.quantity }
@@ -128,13 +90,25 @@ impl RowReader<'_> {
     }
 
     fn read_amount(self, cells: &[String], field: FeedField) -> Option<Amount> {
-        let text = self.columns.filled_cell(cells, field)?;
-        let amount = parse_amount(text, self.context.format.has_ungrouped_prices);
+        let index = self.columns.indexes(field).iter().find(|index| !cell_text(&cells[**index]).is_empty())?;
+        let amount = self.parse_amount(cells, *index);
         if amount.is_none() {
             let column = self.columns.name(field);
             self.warn(format!("{column} is not an unambiguous price and is not used; write it as 1299.00 EUR"));
         }
         amount
+    }
+
+    /// Reads `9.90`, `9,90` or `9.90 EUR`.
+    fn parse_amount(self, cells: &[String], index: usize) -> Option<Amount> {
+        let text = Some(cell_text(&cells[index])).filter(|text| text.len() <= MAX_PRICE_BYTES)?;
+        let format = match self.columns.number_formats.get(&index) {
+            Some(format) => *format,
+            None if self.context.format.has_ungrouped_prices && !text.contains('.') => NumberFormat::Comma,
+            None => NumberFormat::Unknown,
+        };
+        let amount = format.parse_amount(text).ok()?;
+        Some(Amount { value: parse_number(&amount.digits)?, text: amount.digits, currency: amount.currency })
     }
 
     fn is_sale_running(self, cells: &[String]) -> bool {
@@ -145,8 +119,8 @@ impl RowReader<'_> {
                 self.columns.cell(cells, FeedField::SaleEnd).unwrap_or_default(),
             ),
         };
-        let mut parser: TimestampParser = self.context.options.entity.timestamp_parser.clone();
-        parser.formats.extend(SALE_TIME_FORMATS.map(str::to_owned));
+        let mut parser = self.context.options.entity.timestamp_parser.clone();
+        parser.formats.extend(self.context.format.sale_time_formats.iter().cloned());
         let start_ms =
             if start.is_empty() || start.starts_with(ZERO_DATE) { Ok(i64::MIN) } else { parser.parse(start) };
         let end_ms = if end.is_empty() || end.starts_with(ZERO_DATE) { Ok(i64::MAX) } else { parser.parse(end) };
@@ -161,24 +135,22 @@ impl RowReader<'_> {
     }
 
     /// Reads a quantity of a stock file, in which an empty cell says nothing.
-    pub(super) fn read_counted_stock(self, cell: &str) -> Stock {
-        let count = if cell.eq_ignore_ascii_case(NOT_STOCKED) {
-            Some(0.0)
-        } else {
-            parse_amount(cell, false).map(|amount| amount.value)
-        };
-        let Some(count) = count else {
-            if !cell.is_empty() {
-                self.warn("the quantity is not a number, and is not used");
-            }
-            return Stock::default();
-        };
-        Stock::from_count(count)
+    pub(super) fn read_counted_stock(self, cells: &[String], index: usize) -> Stock {
+        let cell = cell_text(&cells[index]);
+        let count = self.parse_amount(cells, index).map(|amount| amount.value.max(0.0).ceil() as u64);
+        let quantity = count.or(cell.eq_ignore_ascii_case(NOT_STOCKED).then_some(0));
+        let availability = quantity.map(|count| Availability::from_flag(count > 0)).or(Availability::parse(cell));
+        if availability.is_none() && !cell.is_empty() {
+            self.warn("the quantity is not a number, and is not used");
+        }
+        Stock { availability, quantity }
     }
 
     pub(super) fn read_stock(self, cells: &[String]) -> Stock {
         if self.context.format.is_stock_file {
-            let counted = self.read_counted_stock(self.columns.cell(cells, FeedField::Quantity).unwrap_or_default());
+            let counts = self.columns.indexes(FeedField::Quantity).iter();
+            let mut stocks = counts.map(|index| self.read_counted_stock(cells, *index));
+            let counted = stocks.find(|stock| stock.availability.is_some()).unwrap_or_default();
             let word = self.columns.filled_cell(cells, FeedField::Availability);
             let stated = word.and_then(|word| self.read_availability(word));
             return Stock { availability: stated.or(counted.availability), ..counted };
@@ -219,12 +191,12 @@ impl RowReader<'_> {
         }
         let current = price.map(|price| &price.current);
         let regular = price.and_then(|price| price.regular.as_ref());
-        self.set_attribute(offer, "price", current.map_or("", |amount| &amount.text));
-        self.set_attribute(offer, "regular_price", regular.map_or("", |amount| &amount.text));
+        offer.set("price", current.map_or("", |amount| &amount.text));
+        offer.set("regular_price", regular.map_or("", |amount| &amount.text));
         match current {
-            Some(Amount { currency: Some(currency), .. }) => self.set_attribute(offer, "price_currency", currency),
+            Some(Amount { currency: Some(currency), .. }) => offer.set("price_currency", currency),
             Some(_) => {}
-            None => self.set_attribute(offer, "price_currency", ""),
+            None => offer.set("price_currency", ""),
         }
     }
 
@@ -233,42 +205,9 @@ impl RowReader<'_> {
         if !self.columns.has_stock() {
             return;
         }
-        let can_be_ordered = stock.availability.map(|availability| availability != Availability::OutOfStock);
-        self.set_attribute(offer, "availability", stock.availability.map_or("", Availability::name));
-        self.set_attribute(offer, "in_stock", &can_be_ordered.map(|flag| flag.to_string()).unwrap_or_default());
+        offer.set("availability", stock.availability.map_or("", Availability::name));
         if self.columns.has_quantity() {
-            self.set_attribute(offer, "stock", &stock.quantity.map(|count| count.to_string()).unwrap_or_default());
+            offer.set("stock", &stock.quantity.map(|count| count.to_string()).unwrap_or_default());
         }
     }
-}
-
-/// Gives a store's row that is not from a feed the same attributes of stock. Otherwise a message with a new quantity
-/// would leave the `in_stock` of an earlier file as it is.
-pub(crate) fn derive_stock(attributes: &mut BTreeMap<String, String>) {
-    let count = QUANTITY_NAMES.iter().find_map(|name| parse_number(attributes.get(*name)?));
-    let counted = count.map(Stock::from_count).unwrap_or_default();
-    let stated = ["availability", "in_stock"].iter().find_map(|name| Availability::parse(attributes.get(*name)?));
-    if let Some(availability) = stated.or(counted.availability) {
-        attributes.insert("availability".to_owned(), availability.name().to_owned());
-        attributes.insert("in_stock".to_owned(), (availability != Availability::OutOfStock).to_string());
-    }
-    if let Some(quantity) = counted.quantity {
-        attributes.entry("stock".to_owned()).or_insert(quantity.to_string());
-    }
-}
-
-/// Reads `9.90`, `9,90` or `9.90 EUR`. If `is_ungrouped`, a comma is the decimal sign even in `1,299`.
-fn parse_amount(text: &str, is_ungrouped: bool) -> Option<Amount> {
-    if text.len() > MAX_PRICE_BYTES {
-        return None;
-    }
-    let plain = if is_ungrouped { text.replacen(',', ".", 1) } else { text.to_owned() };
-    let (text, currency) = if parse_number(&plain).is_some() {
-        (plain, None)
-    } else if let Some(price) = cells::parse_price(text).or_else(|| cells::parse_price(&text.to_uppercase())) {
-        (price.amount, Some(price.currency))
-    } else {
-        (cells::parse_amount(text, "")?, None)
-    };
-    Some(Amount { value: parse_number(&text)?, text, currency })
 }

@@ -43,7 +43,7 @@ fn options(map: &[(&str, &str)]) -> FeedOptions {
 
 fn detected_format(content: &str) -> Option<&'static str> {
     let (_dir, input) = temp_input(content);
-    detect(&input, &CsvDialect::default()).unwrap().map(|feed| feed.format.name)
+    detect(&input, &CsvDialect::default()).unwrap().map(|feed| feed.format.name.as_str())
 }
 
 fn read_with(content: impl AsRef<[u8]>, options: &FeedOptions) -> ReadFeed {
@@ -61,7 +61,7 @@ fn read(content: impl AsRef<[u8]>) -> ReadFeed {
 /// Returns the error that ends the reading of an XML document, if any.
 fn xml_error(content: &str) -> Option<String> {
     let (_dir, input) = temp_input(content);
-    let mut source = open(input, &MERCHANT, &options(&[])).unwrap();
+    let mut source = open(input, FeedFormat::named(MERCHANT).unwrap(), &options(&[])).unwrap();
     std::iter::from_fn(|| source.next_row().transpose()).find_map(Result::err).map(|error| error.to_string())
 }
 
@@ -183,16 +183,17 @@ fn stray_rows_and_unknown_statuses_are_rejected_instead_of_guessed() {
 
 #[test]
 fn content_beyond_the_limits_of_an_item_is_shortened_with_a_warning() {
-    let body = "<tr><td>Größe</td></tr>\n".repeat(3_000);
+    let body = format!("<tr><td>Größe</td></tr><p>{}</p>\n", "x".repeat(100)).repeat(3_000);
     let middle = "x".repeat(235);
     let path = format!("Sporting Goods > {middle} > Wheel Sets");
     let tags: Vec<String> = (0..400).map(|number| format!("tag{number}")).collect();
     let feed = read(format!("Handle,Body (HTML),Product Category,Tags\na,\"{body}\",{path},\"{}\"\n", tags.join(", ")));
     let item = feed.item("a");
-    assert!(item.description.starts_with("Größe\nGröße"));
+    assert!(item.description.starts_with("Größe\nxxx"));
+    assert_eq!(item.attributes["tags"], tags.join("|"));
     assert_eq!(item.categories[0], format!("Sporting Goods > {middle}"));
     assert_eq!(item.categories[1], format!("{middle} > Wheel Sets"));
-    for warning in ["description is cut", "its start and its end", "first 64 categories", "loses its last values"] {
+    for warning in ["description is cut", "its start and its end", "first 64 categories"] {
         assert!(feed.warnings.contains(warning), "{}", feed.warnings);
     }
 }
@@ -256,11 +257,13 @@ fn a_complete_woocommerce_export_is_read_in_any_language_and_version() {
         ("Categories", "Kuchnia"),
     ]);
     for missing_count in 0..=2 {
-        let missing = &formats::WOOCOMMERCE_ADDITIONS[..missing_count];
-        let names: Vec<&str> = formats::WOOCOMMERCE_ORDER.into_iter().filter(|name| !missing.contains(name)).collect();
+        let format = FeedFormat::named("woocommerce").unwrap();
+        let missing = &format.added_columns[..missing_count];
+        let names: Vec<&str> =
+            format.column_order.iter().filter(|name| !missing.contains(name)).map(|name| &**name).collect();
         let mut header = Vec::new();
         for (index, name) in names.iter().enumerate() {
-            header.push(format!("Kolumna {index}{}", if *name == formats::DIMENSION { " (cm)" } else { "" }));
+            header.push(format!("Kolumna {index}{}", if *name == "(unit)" { " (cm)" } else { "" }));
         }
         let row: Vec<&str> = names.iter().map(|name| values.get(name).copied().unwrap_or_default()).collect();
         let feed = read(format!("{}\n{}\n", header.join(","), row.join(",")));

@@ -7,12 +7,9 @@ use super::header::{FeedColumns, cell_text};
 use super::offer::{Offer, RowReader};
 use super::store_stock;
 use super::terms::{Stock, VariantPrice};
-use super::{Cells, FeedContext, TableRows};
+use super::{Cells, RowIndex};
 use crate::entities::EntityRow;
-use crate::error::Result;
-use crate::row::{RejectReason, SourceRow};
-use crate::warnings::ImportWarnings;
-use docent_proto::v1::Item;
+use crate::row::RejectReason;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -44,12 +41,16 @@ pub(super) fn to_entity_row(
     line: u64,
     id: &str,
     offer: Result<Offer, RejectReason>,
-) -> EntityRow<Item> {
+) -> EntityRow {
     if id.is_empty() {
         let reason = RejectReason::for_field(reader.columns.name(FeedField::Id), "the id is missing");
-        return EntityRow { line, id: None, update: Err(reason) };
+        return EntityRow::new(line, Err(reason));
     }
-    EntityRow { line, id: Some(id.to_owned()), update: offer.map(|offer| reader.build_update(id, offer)) }
+    let values = offer.map(|mut offer| {
+        offer.fields.insert("item_id".to_owned(), id.into());
+        offer
+    });
+    EntityRow { line, rejected_id: Some(id.to_owned()), values }
 }
 
 /// Adds what a variant's row says about the variant alone.
@@ -60,17 +61,16 @@ fn set_variant_terms(reader: RowReader<'_>, offer: &mut Offer, cells: &[String])
 }
 
 /// Reads a row that is a complete variant. Returns `None` if it is left out.
-pub(super) fn read_grouped_row(reader: RowReader<'_>, line: u64, cells: &[String]) -> Option<EntityRow<Item>> {
+pub(super) fn read_grouped_row(reader: RowReader<'_>, line: u64, cells: &[String]) -> Option<EntityRow> {
     let id = read_item_id(reader, cells)?;
     let offer = reader.read_content(cells).map(|mut offer| {
         set_variant_terms(reader, &mut offer, cells);
         if let Some(group) = reader.columns.cell(cells, FeedField::Group) {
             reader.set_product(&mut offer, group);
         }
-        offer
+        Offer { store_code: store_stock::read_store_code(reader, cells).map(str::to_owned), ..offer }
     });
-    let row = to_entity_row(reader, line, id, offer);
-    Some(store_stock::assign_to_store(row, store_stock::read_store_code(reader, cells)))
+    Some(to_entity_row(reader, line, id, offer))
 }
 
 /// The adjacent rows that have one product's id.
@@ -101,7 +101,7 @@ impl ProductRows {
     }
 
     /// Returns one item for the product or, if the id is that of a variant, one for each variant.
-    pub(super) fn into_items(self, reader: RowReader<'_>) -> Vec<EntityRow<Item>> {
+    pub(super) fn into_items(self, reader: RowReader<'_>) -> Vec<EntityRow> {
         if reader.context.format.is_stock_file {
             return store_stock::sum_variants(reader, &self.rows, self.is_too_large);
         }
@@ -128,7 +128,7 @@ impl ProductRows {
         }
         let content = match content {
             Ok(content) => content,
-            Err(reason) => return vec![EntityRow { line: *line, id: None, update: Err(reason) }],
+            Err(reason) => return vec![EntityRow::new(*line, Err(reason))],
         };
         let mut items = Vec::new();
         for (line, cells) in variants {
@@ -239,24 +239,23 @@ pub(super) struct ParentIndex {
     bytes: usize,
 }
 
-impl ParentIndex {
-    /// Reads all rows, because a variation may come before its parent. Bad rows are left to the second pass to report.
-    pub(super) fn read(rows: &mut TableRows, context: &FeedContext, columns: &FeedColumns) -> Result<ParentIndex> {
-        let silent_context = FeedContext { warnings: ImportWarnings::default(), ..context.clone() };
-        let reader = RowReader { context: &silent_context, columns };
-        let mut index = ParentIndex::default();
-        while let Some(SourceRow { record, .. }) = rows.next_row(reader)? {
-            let Ok(cells) = record else { continue };
-            match ParentRole::of_row(columns, &cells) {
-                ParentRole::Parent => index.add_parent(reader, &cells),
-                ParentRole::Variation(parent) => index.add_price(parent, reader.read_price(&cells)),
-                ParentRole::Standalone => {}
-            }
-            rows.check_index_size(index.bytes)?;
+impl RowIndex for ParentIndex {
+    fn add_row(&mut self, reader: RowReader<'_>, _line: u64, cells: &[String]) -> usize {
+        match ParentRole::of_row(reader.columns, cells) {
+            ParentRole::Parent => self.add_parent(reader, cells),
+            ParentRole::Variation(parent) => self.add_price(parent, reader.read_price(cells)),
+            ParentRole::Standalone => {}
         }
-        Ok(index)
+        self.bytes
     }
 
+    fn read_row(&self, reader: RowReader<'_>, line: u64, cells: &[String]) -> Option<EntityRow> {
+        let id = read_item_id(reader, cells)?;
+        Some(to_entity_row(reader, line, id, self.read_offer(reader, cells)))
+    }
+}
+
+impl ParentIndex {
     fn add_parent(&mut self, reader: RowReader<'_>, cells: &[String]) {
         let references = parent_references(reader.columns, cells);
         let (Some(product), Ok(offer)) = (references.first().cloned(), read_with_options(reader, cells)) else {
@@ -276,12 +275,6 @@ impl ParentIndex {
         }
         let lowest = self.lowest_prices.entry(parent.to_owned()).or_default();
         *lowest = VariantPrice::lower(lowest.take(), price);
-    }
-
-    /// Reads a product or a variation. Returns `None` if it is left out.
-    pub(super) fn read_row(&self, reader: RowReader<'_>, line: u64, cells: &[String]) -> Option<EntityRow<Item>> {
-        let id = read_item_id(reader, cells)?;
-        Some(to_entity_row(reader, line, id, self.read_offer(reader, cells)))
     }
 
     fn read_offer(&self, reader: RowReader<'_>, cells: &[String]) -> Result<Offer, RejectReason> {

@@ -10,7 +10,8 @@ use crate::import::sender::ImportTarget;
 use crate::import::whole_catalog::CatalogChanges;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use docent_backup::schema;
-use docent_ingest::feeds::{FEED_FORMATS, FeedOptions};
+use docent_client::ClusterClient;
+use docent_ingest::feeds::{FEED_FORMATS, FeedFormat, FeedOptions};
 use docent_ingest::file::InputFile;
 use docent_ingest::item_files::{self, ItemFile, ItemFormat};
 use docent_runtime::{Clock, SystemClock};
@@ -33,8 +34,8 @@ pub(super) struct ItemFlags {
 }
 
 fn format_parser() -> impl TypedValueParser<Value = ItemFormat> {
-    let names = ["auto", "plain"].into_iter().chain(FEED_FORMATS.iter().map(|format| format.name));
-    PossibleValuesParser::new(names).map(|name| match FEED_FORMATS.into_iter().find(|format| format.name == name) {
+    let names = ["auto", "plain"].into_iter().chain(FEED_FORMATS.iter().map(|format| format.name.as_str()));
+    PossibleValuesParser::new(names).map(|name| match FeedFormat::named(&name) {
         Some(format) => ItemFormat::Feed(format),
         None if name == "plain" => ItemFormat::Plain,
         None => ItemFormat::Auto,
@@ -57,11 +58,14 @@ pub(super) async fn import(
         now_ms: SystemClock::default().now_ms(),
     };
     let files = item_files::classify(inputs, flags.format, &read_options)?;
-    if files.iter().any(ItemFile::is_feed) {
-        read_options.product_attribute = fetch_product_attribute(target).await?;
-    } else if !flags.attributes.is_empty() {
+    if !flags.attributes.is_empty() && !files.iter().any(ItemFile::is_feed) {
         return Err(CliError::usage("--attributes applies only to a shop's export")
             .with_hint("leave it out: all other columns of an ordinary file become attributes"));
+    }
+    match describe_collection(target.cluster, &mut read_options).await {
+        Err(error) if !target.is_dry_run => return Err(error.into()),
+        // A dry run works without a cluster, and its plan says that the schema was not read.
+        _ => {}
     }
 
     let mut catalog_changes = None;
@@ -103,11 +107,11 @@ pub(super) async fn import(
     Ok(())
 }
 
-async fn fetch_product_attribute(target: &ImportTarget<'_>) -> Result<Option<String>> {
-    match schema::fetch(target.cluster).await {
-        Ok(schema) => Ok(schema.product_attribute),
-        // A dry run works without a cluster, and its plan says that the schema was not read.
-        Err(_) if target.is_dry_run => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+/// Adds what the schema and the stored items say about the names of attributes.
+async fn describe_collection(cluster: &ClusterClient, options: &mut FeedOptions) -> docent_types::Result<()> {
+    let schema = schema::fetch(cluster).await?.into_schema()?;
+    options.entity.collection =
+        catalog_probe::sample_attributes(cluster).await?.with_declared(&schema.attributes.items);
+    options.product_attribute = schema.product_attribute;
+    Ok(())
 }

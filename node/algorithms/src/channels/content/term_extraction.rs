@@ -129,9 +129,10 @@ impl TermBag {
         }
     }
 
-    /// Adds the words of a text. Scripts without spaces are segmented into single characters, so adjacent segments are
-    /// also added as a bigram.
+    /// Adds the words of a text, without its markup. Scripts without spaces are segmented into single characters, so
+    /// adjacent segments are also added as a bigram.
     fn add_words(&mut self, text: &str) {
+        let text = &*docent_markup::to_text(text);
         let has_fragments =
             self.analysis == TextAnalysis::Subwords && text.chars().count() <= MAX_FRAGMENTED_TEXT_CHARS;
         let text = match self.analysis {
@@ -221,6 +222,7 @@ mod tests {
     fn the_attribute_type_decides_which_terms_two_values_share() {
         for (kind, a, b, shared) in [
             ("title", "Green TEA, loose", "tea (green)", 2),
+            ("title", "<p class=\"wide\">Tea &amp; cake</p>", "<p class=\"wide\">Rum &amp; tea</p>", 1),
             ("title", "緑茶の葉", "高級緑茶", 3),
             ("text", "Acme Ltd", "acme ltd", 1),
             ("text", "Nestlé", "NESTLE", 1),

@@ -1,10 +1,11 @@
-//! Checks whether the events of an upload find their items, by looking up a few of them.
+//! Reads a few items, to learn which attributes the catalog has, and whether the events of an upload find their items.
 
 use super::ImportHandlers;
 use crate::listing::{ITEM_LISTING, PageReader};
 use docent_api::operations::Operation;
 use docent_gateway::data::items::read_item_states;
 use docent_gateway::routing::splits::retry_after_splits;
+use docent_ingest::catalog::CollectionAttributes;
 use docent_ingest::plausibility::{CatalogProbe, ReadingCheck};
 use docent_types::item::Item;
 use docent_types::listing::PageRequest;
@@ -28,6 +29,25 @@ impl ImportHandlers<'_> {
             }
             request = PageRequest { cursor: page.next_cursor, ..PageRequest::default() };
         }
+    }
+
+    /// Samples the attributes of the stored items. The errors are those of [`ImportHandlers::read_first_items`].
+    pub(super) async fn sample_attributes(self) -> Result<CollectionAttributes> {
+        self.gateway.principal().check_roles(Operation::ListItems)?;
+        let mut collection = CollectionAttributes::default();
+        let mut cursor = None;
+        let mut item_count = 0;
+        for _ in 0..CollectionAttributes::MAX_SAMPLE_PAGES {
+            let request = PageRequest { cursor, limit: Some(CollectionAttributes::SAMPLE_ITEMS) };
+            let read = PageReader::new(self.gateway).read_page(ITEM_LISTING, request);
+            let page = self.gateway.admit(Operation::ListItems, read).await?;
+            item_count += collection.add_sample(page.entries.iter().map(|state| &state.item.attributes));
+            cursor = page.next_cursor;
+            if cursor.is_none() || item_count >= CollectionAttributes::SAMPLE_ITEMS {
+                break;
+            }
+        }
+        Ok(collection)
     }
 
     /// Looks up the ids of a probe. The errors are those of [`ImportHandlers::read_first_items`].

@@ -4,6 +4,7 @@ use crate::customer::{Customer, DAY_MS, click_events, order_event};
 use crate::support::{ALL_SLOTS, apply_users, hasher, user_id, user_shard};
 use docent_feedback::purchases::purchased_items;
 use docent_feedback::results::{ResultCounter, add_stored_results};
+use docent_shard::lifecycle::digest::compute_digest;
 use docent_types::append::{AppendPolicy, FoldStep};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::Event;
@@ -211,6 +212,16 @@ fn an_order_that_is_refunded_as_a_whole_is_not_bought_again() {
 }
 
 #[test]
+fn a_number_that_a_till_uses_again_the_next_morning_is_another_order() {
+    let mut shop = Shop::default();
+    for (import, hour, item) in [(1, 10, "tea"), (2, 33, "shirt/m")] {
+        let time = OrderTime::Local { wall_ms: hour * HOUR_MS, offset_minutes: 0 };
+        shop.write(Order { time, ..whole(import, &[(item, 5.0)]) });
+    }
+    assert_eq!(shop.revenue(), 10.0);
+}
+
+#[test]
 fn the_scattered_rows_of_one_file_add_up() {
     let mut shop = Shop::default();
     shop.write(whole(1, &[("shirt/m", 40.0)]));
@@ -365,6 +376,8 @@ fn the_lines_of_format_35_keep_their_revenue_and_their_ids() {
     assert_eq!(shop.revenue(), 45.0);
     assert!(shop.events().iter().all(|event| event.order().is_none_or(|line| line.marks == Default::default())));
 
+    let digest = |shop: &Shop| compute_digest(&shop.customer.state, &|| false).unwrap().unwrap().content;
+    let unsettled = digest(&shop);
     shop.apply(UserCommand::FoldEvents(FoldStep::Begin));
     shop.apply(UserCommand::FoldEvents(FoldStep::Fold {
         user_ids: vec![user_id(0)],
@@ -373,6 +386,7 @@ fn the_lines_of_format_35_keep_their_revenue_and_their_ids() {
         next_slot: None,
     }));
     assert!(shop.events().iter().all(|event| event.order().is_some_and(|line| line.marks.standing.is_some())));
+    assert_eq!(digest(&shop), unsettled);
     assert_eq!(shop.revenue(), 45.0);
 
     let outcome = shop.write(Order { import: Some(2), ..file });

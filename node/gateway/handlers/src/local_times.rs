@@ -13,9 +13,10 @@ pub(crate) fn apply_time_zone<Text>(timestamp_ms: &mut i64, kind: &mut EventKind
     {
         let wall_ms = line.ordered_ms.unwrap_or(*timestamp_ms).saturating_add(i64::from(*offset) * 60_000);
         let corrected = zone_offset_minutes(&zone, wall_ms);
-        let shift = |time_ms: i64| time_ms.saturating_add((i64::from(*offset) - i64::from(corrected)) * 60_000).max(0);
-        *timestamp_ms = shift(*timestamp_ms);
-        line.ordered_ms = line.ordered_ms.map(shift);
+        let shift_ms = (i64::from(*offset) - i64::from(corrected)) * 60_000;
+        for time_ms in line.ordered_ms.iter_mut().chain([timestamp_ms]) {
+            *time_ms = time_ms.saturating_add(shift_ms).max(0);
+        }
         *offset = corrected;
     }
 }

@@ -99,6 +99,12 @@ impl ContentHashChain {
 
     /// Like [`Self::extend_chain`], with one call of the hash function, which is faster for so few bytes.
     fn add_event(&mut self, user_prefix: &[u8], record: &EventRecord<'_>, buffer: &mut Vec<u8>) -> Result<()> {
+        // The standing is derived from other events, and the migration adds it.
+        if record.order().is_some_and(|line| line.marks.standing.is_some()) {
+            let mut unsettled = record.clone();
+            unsettled.kind.change_order(|line| line.marks.standing = None);
+            return self.add_event(user_prefix, &unsettled, buffer);
+        }
         buffer.clear();
         buffer.extend_from_slice(&self.digest);
         buffer.extend_from_slice(&((user_prefix.len() + record.event_id.len()) as u32).to_le_bytes());

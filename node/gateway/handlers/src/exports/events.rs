@@ -2,6 +2,7 @@
 //!
 //! Decrypting ids is the largest cost of an export, so each user and each of their sessions is decrypted once.
 
+use crate::local_times::apply_time_zone;
 use docent_gateway::data::export::unexpected_page_error;
 use docent_gateway::identity::pseudonyms::IdTranslator;
 use docent_ingest::row::ImportRecord;
@@ -14,8 +15,10 @@ use docent_types::event_block::EventBlock;
 use docent_types::event_record::EventRecord;
 use docent_types::event_source::Origin;
 use docent_types::legacy::reserved_keys::client_context;
+use docent_types::schema::Schema;
 use docent_types::{Result, UserId};
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 /// The approximate memory of a client's page. A block can be much smaller than its events.
 const PAGE_BYTES: usize = 1 << 20;
@@ -26,6 +29,7 @@ const MAX_SESSIONS: usize = 4_096;
 /// Presents the events of one export, which come user by user.
 pub(super) struct EventPresenter {
     ids: IdTranslator,
+    schema: Arc<Schema>,
     /// The current user.
     stored_user_id: Option<UserId>,
     presented_user_id: String,
@@ -34,8 +38,8 @@ pub(super) struct EventPresenter {
 }
 
 impl EventPresenter {
-    pub(super) fn new(ids: IdTranslator) -> EventPresenter {
-        EventPresenter { ids, stored_user_id: None, presented_user_id: String::new(), sessions: HashMap::new() }
+    pub(super) fn new(ids: IdTranslator, schema: Arc<Schema>) -> EventPresenter {
+        EventPresenter { ids, schema, stored_user_id: None, presented_user_id: String::new(), sessions: HashMap::new() }
     }
 
     /// Returns at least one page, which may be empty, so that a client that waits for rare events does not time out.
@@ -76,6 +80,11 @@ impl EventPresenter {
 
     /// Presents a single event of the current user.
     fn present(&mut self, event: &EventRecord<'_>) -> Result<v1::Event> {
+        let mut local = event.order().and_then(|line| line.marks.offset_minutes).map(|_| event.clone());
+        if let Some(local) = &mut local {
+            apply_time_zone(&mut local.timestamp_ms, &mut local.kind, &self.schema);
+        }
+        let event = local.as_ref().unwrap_or(event);
         let mut context = BTreeMap::new();
         if !event.context.is_empty() || event.origin != Origin::default() || event.kind != EventKind::Action {
             context.extend(client_context(event).into_iter().map(|(key, value)| (key.to_owned(), value.into_owned())));

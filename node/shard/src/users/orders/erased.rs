@@ -63,7 +63,7 @@ struct Anonymizer {
 }
 
 impl Anonymizer {
-    /// Sixteen bits tell the lines of an order apart, and do not identify a product.
+    /// Sixteen bits are enough to tell the lines of an order apart.
     fn hide(&self, id: &str) -> String {
         format!("{:x}", self.hasher.erasure_hash(&format!("{}\0{id}", self.order_hash)) as u16)
     }

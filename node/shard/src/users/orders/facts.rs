@@ -124,7 +124,20 @@ impl OrderFacts {
         } else {
             DAY_MS
         };
-        let is_near = later.time_ms.saturating_sub(earlier.time_ms) < limit_ms || self.is_undated || other.is_undated;
+        // A till may start its numbers anew each morning, so two readings of one clock must agree better.
+        let clock = |event: &OrderFacts| {
+            (event.is_line, event.reporter.feed.is_some(), event.marks.is_date, event.marks.offset_minutes.is_some())
+        };
+        let wall_ms = |event: &OrderFacts| {
+            event.time_ms.saturating_add(i64::from(event.marks.offset_minutes.unwrap_or(0)) * 60_000)
+        };
+        let has_same_clock = self.is_line && self.reporter.feed.is_some() && clock(self) == clock(other);
+        let is_in_window = if has_same_clock {
+            wall_ms(self).abs_diff(wall_ms(other)) < DAY_MS.unsigned_abs() / 2
+        } else {
+            later.time_ms.saturating_sub(earlier.time_ms) < limit_ms
+        };
+        let is_near = is_in_window || self.is_undated || other.is_undated;
         is_near && self.store.zip(other.store).is_none_or(|(own, other)| own == other)
     }
 }

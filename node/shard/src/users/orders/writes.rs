@@ -344,7 +344,9 @@ impl<'a> OwnerWrite<'_, 'a> {
         for id in ids {
             stored.extend(self.editor.slot(id)?.get().cloned());
         }
-        let is_erased = stored.is_empty() && self.owner.erasures.covers("", order.header().source_time_ms());
+        let is_erased = stored.is_empty()
+            && self.owner.record.was_erased
+            && self.owner.erasures.covers("", order.header().source_time_ms());
         if is_erased && order.records().all(|record| record.order().is_some_and(|line| line.removal.is_some())) {
             return Ok(OrderOutcome::refused(order, EventOutcome::Erased));
         }

@@ -223,6 +223,9 @@ impl CoordinatorHandler {
                     other => Err(unexpected_output(&other)),
                 }
             }
+            CoordinatorRequest::ReportSales { import, report } => {
+                self.propose_update(CoordinatorCommand::ReportSales { import, report }, deadline).await
+            }
             CoordinatorRequest::UpdateConnector(update) => {
                 update.validate()?;
                 let now_ms = self.clock.now_ms();
@@ -884,6 +887,7 @@ request_names! {
     CoordinatorRequest::CreateApiKey(_) => "create_api_key",
     CoordinatorRequest::RevokeApiKey(_) => "revoke_api_key",
     CoordinatorRequest::RecordImport(_) => "record_import",
+    CoordinatorRequest::ReportSales { .. } => "report_sales",
     CoordinatorRequest::UpdateConnector(_) => "update_connector",
     CoordinatorRequest::RestoreServingRecord(_) => "restore_serving_record",
     CoordinatorRequest::ChangeCollections(_) => "change_collections",

@@ -60,7 +60,7 @@ fn orders_under_a_shared_id_are_guests_and_their_revenue_names_its_currency() {
     });
     assert_eq!(client.ingest(&[purchase]).unwrap(), ["accepted"]);
     let report = poll_until(read_results, |report| report["total"]["shop_orders"] == 3);
-    assert!(report["currency"].is_null());
+    assert_eq!((&report["currency"], report["total"]["shop_revenue"].as_f64()), (&json!("EUR"), Some(50.0)));
     assert_eq!(report["warnings"][0]["kind"], "mixed_currencies");
 
     let users = ["till", "undefined", "session:1001", "session:1003"];

@@ -182,6 +182,36 @@ fn a_click_on_a_page_earns_the_order_that_the_backend_sends_without_a_list() {
 }
 
 #[test]
+fn checkouts_count_until_purchases_arrive_and_currencies_are_added_only_by_a_rate() {
+    let shop = BrowserTestCluster::start();
+    let client = &shop.admin;
+    let sale = |user: &str, kind: &str, value: u32, currency: &str| json!({ "user_id": user, "item_id": "lamp", "type": kind, "value": value, "context": { "currency": currency } });
+    let report_with = |revenue: f64| {
+        poll_until(|| must(client.get("/v1/results")), |report| report["total"]["shop_revenue"] == revenue)
+    };
+    send(client, [sale("ann", "checkout", 50, "EUR")]);
+    assert_eq!(report_with(50.0)["total"]["by_currency"], json!([]));
+
+    send(
+        client,
+        [sale("bob", "purchase", 30, "EUR"), sale("cy", "purchase", 10, "EUR"), sale("dee", "purchase", 4_800, "JPY")],
+    );
+    must(client.delete("/v1/users/dee"));
+    let report = report_with(40.0);
+    assert_eq!((&report["currency"], &report["unconverted_currencies"]), (&json!("EUR"), &json!(["JPY"])));
+    assert_eq!(report["warnings"][0]["kind"], "mixed_currencies");
+    assert_eq!(
+        report["total"]["by_currency"][1],
+        json!({ "currency": "JPY", "revenue": 0.0, "shop_revenue": 4_800.0 })
+    );
+
+    let schema = with(must(client.get("/v1/schema")), "currency", "EUR");
+    assert_eq!(schema["checkout_is_sale"], false);
+    must(client.put("/v1/schema", &with(schema, "exchange_rates", json!({ "JPY": 0.00625 }))));
+    assert_eq!(report_with(70.0)["converted_currencies"], json!(["JPY"]));
+}
+
+#[test]
 fn a_seen_item_counts_once_through_retries_a_merge_and_a_deletion() {
     let shop = BrowserTestCluster::start();
     let page = shop.browser(&shop.create_key(&["--publishable"]));

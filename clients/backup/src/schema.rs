@@ -155,6 +155,14 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
     if let Some(attribute) = &spec.product_attribute {
         let _ = writeln!(text, "product_attribute = {}\n", toml_string(attribute));
     }
+    if let Some(currency) = &spec.currency {
+        let _ = writeln!(text, "currency = {}\n", toml_string(currency));
+    }
+    if !spec.exchange_rates.is_empty() {
+        let rates =
+            Vec::from_iter(spec.exchange_rates.iter().map(|(code, rate)| format!("{} = {rate:?}", toml_key(code))));
+        let _ = writeln!(text, "exchange_rates = {{ {} }}\n", rates.join(", "));
+    }
     if let Some(goal) = &spec.goal {
         let _ = writeln!(text, "goal = {}\n", toml_string(goal));
     }
@@ -165,9 +173,13 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
         let ids: Vec<String> = spec.guest_ids.iter().map(|id| toml_string(id)).collect();
         let _ = writeln!(text, "guest_ids = [{}]\n", ids.join(", "));
     }
+    if let Some(zone) = &spec.time_zone {
+        let _ = writeln!(text, "time_zone = {}\n", toml_string(zone));
+    }
     let flags = [
         ("users_are_items", spec.users_are_items),
         ("daily_training", spec.daily_training),
+        ("checkout_is_sale", spec.checkout_is_sale),
         ("automatic_expiry", spec.automatic_expiry),
     ];
     for (name, flag) in flags {
@@ -209,6 +221,18 @@ pub fn to_toml(spec: &SchemaSpec) -> String {
     }
     for (id, is_ancillary) in &spec.ancillary_items {
         let _ = writeln!(text, "{} = {is_ancillary}", toml_key(id));
+    }
+    if !spec.order_statuses.is_empty() {
+        text.push_str("\n[order_statuses]\n");
+    }
+    for (status, meaning) in &spec.order_statuses {
+        let _ = writeln!(text, "{} = \"{meaning}\"", toml_key(status));
+    }
+    if !spec.order_amounts.is_empty() {
+        text.push_str("\n[order_amounts]\n");
+    }
+    for (column, meaning) in &spec.order_amounts {
+        let _ = writeln!(text, "{} = \"{meaning}\"", toml_key(column));
     }
     for (name, CollectorMapping { event_type, item, value }) in &spec.collector {
         let _ = writeln!(text, "\n[collector.{}]", toml_key(name));
@@ -252,6 +276,7 @@ fn event_type_fields(event_type: &EventTypeSpec) -> Vec<String> {
         event_type.counts_as_popular.map(|counts| format!("counts_as_popular = {counts}")),
         event_type.measure.map(|measure| format!("measure = \"{}\"", measure.name())),
         event_type.keep_days.map(|days| format!("keep_days = {days}")),
+        (!event_type.undoes.is_empty()).then(|| format!("undoes = {}", toml::Value::from(event_type.undoes.clone()))),
     ];
     fields.into_iter().flatten().collect()
 }

@@ -3,6 +3,7 @@
 use crate::experiment_plans::{PLANNED_LIFTS, describe_durations, estimate_durations};
 use crate::{external_schemas, list};
 use docent_types::collection::CollectionState;
+use docent_types::experiment::currencies::ExperimentCurrencies;
 use docent_types::experiment::results::{
     self, ArmResult, DifferenceEstimate, ExperimentCounts, ExperimentResults, ExperimentVerdict,
 };
@@ -11,6 +12,7 @@ use docent_types::experiment::{
     ExperimentDefinition, ExperimentMetric, ExperimentState, invalid_attribution_window,
 };
 use docent_types::query::parse_window_hours;
+use docent_types::results::REVENUE_SCALE;
 use docent_types::statistics::{self, MeanComparison, Verdict};
 use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -162,6 +164,11 @@ pub struct Experiment {
     pub counted_at_ms: Option<i64>,
     /// True if the figures were counted after the end. They never change again.
     pub is_final: bool,
+    /// The currency of the revenue. It is null if the sales state none, or if it is not comparable.
+    pub currency: Option<String>,
+    /// False if the sales have several currencies that the schema's exchange rates do not convert. Revenue then decides
+    /// nothing, and is 0 everywhere but in the arms' `by_currency`.
+    pub is_revenue_comparable: bool,
     pub verdict: ExperimentConclusion,
     pub sample_ratio: SampleRatio,
     /// The control, followed by the other arms.
@@ -239,6 +246,20 @@ pub struct ExperimentArm {
     /// Those of the arm's and the experiment's scenarios that were edited after the end. Empty after a roll-out.
     #[serde(default)]
     pub untested_scenarios: Vec<String>,
+    /// The totals of revenue as they were paid. It is empty if all sales have the experiment's `currency`.
+    #[serde(default)]
+    pub by_currency: Vec<ArmRevenue>,
+}
+
+/// An arm's revenue in one currency.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ArmRevenue {
+    /// It is null for the purchases that state none.
+    pub currency: Option<String>,
+    /// The value of the purchases of clicked items, less refunds.
+    pub revenue: f64,
+    /// The value of all purchases since the enrollment, less refunds.
+    pub total_revenue: f64,
 }
 
 /// One metric of one arm.
@@ -331,8 +352,9 @@ impl Experiment {
     pub fn new(state: &ExperimentState, counts: Option<&ExperimentCounts>, collection: &CollectionState) -> Experiment {
         let definition = &state.definition;
         let results = ExperimentResults::new(state, counts);
+        let currencies = counts.map(|counts| counts.currencies.clone()).unwrap_or_default();
         let arms: Vec<ExperimentArm> = (0..results.arms.len())
-            .map(|index| ExperimentArm::new(state, index, &results.arms[index], collection))
+            .map(|index| ExperimentArm::new(state, index, &results.arms[index], &currencies, collection))
             .collect();
 
         let mut history = state.history.clone();
@@ -364,6 +386,8 @@ impl Experiment {
             rolled_out_arm: state.rolled_out_arm().map(|index| arms[index].name.clone()),
             counted_at_ms: counts.map(|counts| counts.counted_at_ms),
             is_final: state.is_final,
+            currency: currencies.counted().first().filter(|_| currencies.is_comparable()).map(ToString::to_string),
+            is_revenue_comparable: currencies.is_comparable(),
             verdict: ExperimentConclusion::new(state, counts, &results.verdict, &arms),
             sample_ratio: SampleRatio {
                 is_mismatch: results.sample_ratio.is_mismatch(),
@@ -403,6 +427,9 @@ fn omission_warnings(
     results: &ExperimentResults,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
+    if let Some(reason) = describe_incomparable_revenue(counts) {
+        warnings.push(format!("revenue is not compared, and no guardrail acts on it: {reason}"));
+    }
     let untrusted_count = counts.map_or(0, |counts| counts.untrusted_event_count);
     if untrusted_count > 0 {
         warnings.push(format!(
@@ -428,6 +455,16 @@ fn omission_warnings(
     warnings
 }
 
+/// Says why the arms cannot be compared on revenue, if so.
+fn describe_incomparable_revenue(counts: Option<&ExperimentCounts>) -> Option<String> {
+    let currencies = Some(&counts?.currencies).filter(|currencies| !currencies.is_comparable())?;
+    let codes = Vec::from_iter(currencies.counted().iter().map(ToString::to_string));
+    Some(format!(
+        "the sales have the currencies {}; declare currency and exchange_rates in the schema before the experiment ends",
+        codes.join(", ")
+    ))
+}
+
 /// Returns a sentence, after a space, that says how long an undecided experiment needs at its own pace.
 fn advice_to_wait(state: &ExperimentState, counts: Option<&ExperimentCounts>) -> String {
     let durations =
@@ -448,6 +485,7 @@ impl ExperimentConclusion {
         let metric = state.definition.metric;
         let metric_name = metric.label();
         let control = &arms[CONTROL_ARM];
+        let incomparable = describe_incomparable_revenue(counts).filter(|_| metric.is_revenue());
         let (outcome, winner, message) = match verdict {
             ExperimentVerdict::SampleRatioMismatch => {
                 let message = "The arms do not have their planned shares of the users, so the figures cannot be \
@@ -457,6 +495,11 @@ impl ExperimentConclusion {
             ExperimentVerdict::Undecided if arms.iter().all(|arm| arm.users == 0) => {
                 let message = "No user has taken part. A request takes part if it has a user_id or a session_id.";
                 (ExperimentOutcome::Undecided, None, message.to_owned())
+            }
+            ExperimentVerdict::Undecided if incomparable.is_some() => {
+                let reason = incomparable.unwrap_or_default();
+                let message = format!("The arms cannot be compared on {metric_name}: {reason}.");
+                (ExperimentOutcome::Undecided, None, message)
             }
             ExperimentVerdict::Undecided => {
                 let advice = if state.is_running() { advice_to_wait(state, counts) } else { String::new() };
@@ -488,7 +531,18 @@ impl ExperimentConclusion {
 }
 
 impl ExperimentArm {
-    fn new(state: &ExperimentState, index: usize, result: &ArmResult, collection: &CollectionState) -> ExperimentArm {
+    fn new(
+        state: &ExperimentState,
+        index: usize,
+        result: &ArmResult,
+        currencies: &ExperimentCurrencies,
+        collection: &CollectionState,
+    ) -> ExperimentArm {
+        let by_currency = currencies.paid_in_arm(index).into_iter().map(|(currency, paid)| ArmRevenue {
+            currency: currency.map(|currency| currency.to_string()),
+            revenue: paid.attributed as f64 / REVENUE_SCALE,
+            total_revenue: paid.total as f64 / REVENUE_SCALE,
+        });
         let live_version = collection.live.map(|live| live.version);
         let ArmDefinition { name, weight, scenario, model } = state.definition.arms[index].clone();
         let (version, schedule) = match model {
@@ -515,6 +569,7 @@ impl ExperimentArm {
             total_revenue: ArmMetric::new(result, ExperimentMetric::TotalRevenue),
             fingerprint: collection.arm_fingerprint(state, index),
             untested_scenarios: collection.untested_scenarios(state, index),
+            by_currency: by_currency.collect(),
         }
     }
 

@@ -187,6 +187,11 @@ fn keep_days() -> RefOr<Schema> {
     ObjectBuilder::new().schema_type(nullable(Type::Integer)).description(Some(description)).into()
 }
 
+fn undoes() -> RefOr<Schema> {
+    let description = "negative types: the positive types that a removal undoes. Default: the names tell";
+    ArrayBuilder::new().items(String::schema()).description(Some(description)).into()
+}
+
 impl PartialSchema for EventType {
     fn schema() -> RefOr<Schema> {
         object(&EVENT_TYPE)
@@ -195,6 +200,7 @@ impl PartialSchema for EventType {
             .property("hides", hides())
             .property("keep_days", keep_days())
             .property("measure", measure())
+            .property("undoes", undoes())
             .required("meaning")
             .description(Some("Meaning of the events of a type."))
             .into()

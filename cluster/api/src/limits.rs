@@ -17,11 +17,10 @@ use docent_types::guest::MAX_GUEST_IDS;
 use docent_types::id::SESSION_USER_PREFIX;
 use docent_types::import::MAX_IMPORTS;
 use docent_types::limits::{
-    MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS, MAX_BUY_AGAIN_TYPES,
-    MAX_CATEGORIES, MAX_CATEGORY_BYTES, MAX_COLLECTION_NAME_BYTES, MAX_DESCRIPTION_BYTES, MAX_EVENT_ID_BYTES,
-    MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_PENDING_EVENTS, MAX_RESPONSE_ITEMS, MAX_ROWS,
-    MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES, MAX_USER_LIST_BYTES,
-    MAX_VECTOR_BYTES,
+    MAX_ATTRIBUTE_BYTES, MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS,
+    MAX_BUY_AGAIN_TYPES, MAX_CATEGORIES, MAX_CATEGORY_BYTES, MAX_COLLECTION_NAME_BYTES, MAX_CONTEXT_ENTRIES,
+    MAX_DESCRIPTION_BYTES, MAX_EVENT_ID_BYTES, MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_PENDING_EVENTS,
+    MAX_RESPONSE_ITEMS, MAX_ROWS, MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES,
 };
 use docent_types::listing::MAX_TITLE_QUERY_BYTES;
 use docent_types::model_import::{
@@ -128,10 +127,9 @@ const TIME_FROM_1970: Limit = Keywords(|| json!({"minimum": 0, "pattern": patter
 /// The real maximum of `at` moves with the clock.
 const REQUEST_TIME: Limit = All(&[TIME_FROM_1970, Keywords(|| json!({"maximum": i64::MAX}))]);
 const ATTRIBUTE_NAMES: Limit = All(&[Entries(0, MAX_ATTRIBUTES), Keys(&LABEL)]);
-const ITEM_ATTRIBUTE_VALUES: Limit = Each(&Keywords(|| text_or_list(patterns::NUMBER_LIST, MAX_VECTOR_BYTES)));
-const USER_ATTRIBUTES: Limit =
-    All(&[ATTRIBUTE_NAMES, Each(&Keywords(|| text_or_list(patterns::TAG_LIST, MAX_USER_LIST_BYTES)))]);
-const EVENT_CONTEXT: Limit = All(&[ATTRIBUTE_NAMES, Each(&Text(0, MAX_TEXT_BYTES))]);
+const ITEM_ATTRIBUTE_VALUES: Limit = Each(&Text(0, MAX_ATTRIBUTE_BYTES));
+const USER_ATTRIBUTES: Limit = All(&[ATTRIBUTE_NAMES, ITEM_ATTRIBUTE_VALUES]);
+const EVENT_CONTEXT: Limit = All(&[Entries(0, MAX_CONTEXT_ENTRIES), Keys(&LABEL), Each(&Text(0, MAX_TEXT_BYTES))]);
 const CATEGORY: Limit = Text(1, MAX_CATEGORY_BYTES);
 const CATEGORIES: Limit = All(&[Entries(0, MAX_CATEGORIES), Each(&CATEGORY)]);
 const ITEMS_WITH_IDS: Limit = All(&[Entries(0, MAX_BATCH_SIZE), Each(&Keywords(|| has("item_id")))]);
@@ -159,6 +157,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("ListImpressions", "recommendation_id", Text(1, MAX_ID_BYTES)),
     ("ListImpressions", "item_ids", Entries(1, MAX_RESPONSE_ITEMS as usize)),
     ("ListImpressions", "positions", Each(&AtLeast(1))),
+    ("IngestOrdersRequest", "orders", Entries(0, MAX_BATCH_SIZE)),
     ("Event", "type", LABEL),
     ("Event", "recommendation_id", Text(1, MAX_ID_BYTES)),
     ("Event", "position", AtLeast(1)),
@@ -238,6 +237,8 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Schema", "default_keep_days", Integer(1, MAX_KEEP_DAYS)),
     ("Schema", "product_attribute", LABEL),
     ("Schema", "goal", LABEL),
+    ("Schema", "currency", Text(1, 3)),
+    ("Schema", "exchange_rates", All(&[Entries(0, MAX_TYPES), Keys(&Text(1, 3))])),
     ("Schema", "guest_ids", All(&[Entries(0, MAX_GUEST_IDS), Each(&Text(1, MAX_ID_BYTES))])),
     ("Schema", "series", All(&[Entries(2, 2), Unique, Each(&LABEL)])),
     ("Schema", "ancillary_items", All(&[Entries(0, MAX_ANCILLARY_ITEMS), Keys(&Text(1, MAX_ID_BYTES))])),
@@ -252,6 +253,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("CollectorMapping", "type", LABEL),
     ("CollectorMapping", "item", PROPERTY_PATH),
     ("CollectorMapping", "value", PROPERTY_PATH),
+    ("EventType", "undoes", All(&[Entries(0, MAX_TYPES), Each(&LABEL)])),
     ("EventType", "keep_days", Integer(1, MAX_KEEP_DAYS)),
     ("EventType", "weight", All(&[FiniteF32, Keywords(|| json!({"exclusiveMinimum": LARGEST_F32_UNDERFLOW}))])),
     ("EventType", "scale", All(&[Unique, Each(&FiniteF32)])),
@@ -312,7 +314,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("CreateKeyRequest", "origins", All(&[Entries(0, MAX_KEY_SCOPE_ENTRIES), Each(&ORIGIN)])),
     ("CreateKeyRequest", "scenarios", All(&[Entries(0, MAX_KEY_SCOPE_ENTRIES), Each(&NAME)])),
     ("CreateKeyRequest", "event_types", EVENT_TYPES),
-    ("CreateKeyRequest", "attributes", All(&[Entries(0, MAX_ATTRIBUTES), Each(&LABEL)])),
+    ("CreateKeyRequest", "attributes", All(&[Entries(0, MAX_CONTEXT_ENTRIES), Each(&LABEL)])),
     ("StartModelUploadRequest", "dim", Integer(1, MAX_IMPORTED_DIM as u32)),
     ("StartModelUploadRequest", "source", Text(0, MAX_SOURCE_BYTES)),
     ("StartModelUploadRequest", "trained_until", TIME_FROM_1970),
@@ -348,7 +350,7 @@ fn for_parameter(route_id: &str, name: &str) -> Option<Limit> {
         ("get_results" | "get_results_csv", "limit") => Integer(1, MAX_RESULT_ROWS),
         ("get_results" | "get_results_csv", "from" | "to") => Keywords(|| json!({"format": "date"})),
         ("get_results" | "get_results_csv", "by") => Pattern("^(scenario|item|day)(,(scenario|item|day))*$"),
-        (_, "id" | "user" | "item" | "user_id" | "item_id" | "prefix") => Text(1, MAX_ID_BYTES),
+        (_, "id" | "user" | "item" | "user_id" | "item_id" | "order_id" | "prefix") => Text(1, MAX_ID_BYTES),
         ("get_collection" | "patch_collection" | "drop_collection" | "undrop_collection", "name" | "confirm") => {
             COLLECTION_NAME
         }
@@ -432,11 +434,6 @@ fn not_matching(pattern: &str) -> Value {
 
 fn key_kinds() -> Vec<&'static str> {
     [ApiKeyKind::Secret, ApiKeyKind::Publishable, ApiKeyKind::Signing].map(ApiKeyKind::name).into()
-}
-
-/// Limits the text of an attribute. It may be longer if it is a list in its stored form.
-fn text_or_list(list_pattern: &str, max_list_bytes: usize) -> Value {
-    json!({"maxLength": max_list_bytes, "anyOf": [{"maxLength": MAX_TEXT_BYTES}, {"pattern": list_pattern}]})
 }
 
 /// Limits one key of a request's context. Under `properties`, it would make generated types more than a plain map.

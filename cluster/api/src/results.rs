@@ -14,7 +14,7 @@ const DEFAULT_PERIOD_DAYS: u32 = 30;
 const MAX_PERIOD_DAYS: u32 = 366;
 const DEFAULT_ROWS: u32 = 1_000;
 const CSV_HEADER: &str =
-    "day,scenario,list,item_id,lists,impressions,clicks,orders,purchases,revenue,shop_orders,shop_revenue,warnings\n";
+    "day,scenario,list,item_id,lists,impressions,clicks,orders,purchases,revenue,shop_orders,shop_revenue,warnings";
 
 /// The query parameters of the results.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -111,8 +111,15 @@ pub struct ResultsReport {
     pub attribution: Vec<String>,
     /// What is missing from this report.
     pub warnings: Vec<ResultsWarning>,
-    /// The currency of the revenue, such as `EUR`. It is null if the period's purchases state none, or several.
+    /// The currency of every `revenue` and `shop_revenue`, such as `EUR`: that of the schema, or else the one with the
+    /// most orders. It is null if none is stated.
     pub currency: Option<String>,
+    /// The other currencies that those amounts include, by the schema's exchange rates.
+    #[serde(default)]
+    pub converted_currencies: Vec<String>,
+    /// The currencies without a rate. Their revenue is only in the rows' `by_currency`.
+    #[serde(default)]
+    pub unconverted_currencies: Vec<String>,
 }
 
 /// The figures of one day, scenario or item, or of a combination of these.
@@ -145,6 +152,27 @@ pub struct ResultRow {
     pub shop_orders: i64,
     /// The value of those orders, net of refunds.
     pub shop_revenue: f64,
+    /// The amounts as they were paid, with the report's currency first. It is empty if the period has no other.
+    #[serde(default)]
+    pub by_currency: Vec<CurrencyRevenue>,
+}
+
+/// A row's revenue in one currency.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct CurrencyRevenue {
+    /// It is null for the purchases that state none.
+    pub currency: Option<String>,
+    /// The value of the credited purchases in this currency, net of refunds.
+    pub revenue: f64,
+    /// The value of all the shop's orders in this currency, net of refunds.
+    pub shop_revenue: f64,
+}
+
+impl CurrencyRevenue {
+    /// Returns the code, or a word for its absence.
+    pub fn label(&self) -> &str {
+        self.currency.as_deref().unwrap_or("unstated")
+    }
 }
 
 /// Something that a report lacks.
@@ -159,7 +187,8 @@ pub struct ResultsWarning {
 }
 
 impl ResultsReport {
-    /// Returns the rows as CSV with a header. The last column has the kinds of the report's warnings.
+    /// Returns the rows as CSV with a header. The column `warnings` has the kinds of the report's warnings. Two columns
+    /// follow for each entry of `by_currency`, so that no column mixes currencies.
     ///
     /// # Errors
     /// `Unavailable` if a shard is missing, because a file with too low sums would outlast the outage.
@@ -169,6 +198,10 @@ impl ResultsReport {
         }
         let kinds: Vec<&str> = self.warnings.iter().map(|warning| warning.kind.as_str()).collect();
         let mut csv = CSV_HEADER.to_owned();
+        for label in self.total.by_currency.iter().map(CurrencyRevenue::label) {
+            csv.push_str(&format!(",revenue_{label},shop_revenue_{label}"));
+        }
+        csv.push('\n');
         for row in &self.rows {
             let texts = [&row.day, &row.scenario, &row.list, &row.item_id];
             let mut cells = Vec::from(texts.map(|text| csv_cell(text.as_deref().unwrap_or_default())));
@@ -176,6 +209,9 @@ impl ResultsReport {
             cells.extend([row.impressions, row.clicks, row.orders, row.purchases].map(|count| count.to_string()));
             cells.extend([row.revenue.to_string(), row.shop_orders.to_string(), row.shop_revenue.to_string()]);
             cells.push(kinds.join(" "));
+            for paid in &row.by_currency {
+                cells.extend([paid.revenue.to_string(), paid.shop_revenue.to_string()]);
+            }
             csv.push_str(&cells.join(","));
             csv.push('\n');
         }

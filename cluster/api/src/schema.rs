@@ -4,6 +4,7 @@ use crate::external_schemas;
 use crate::recommendation_store::RecommendationStoreSettings;
 use docent_types::schema::collector;
 use docent_types::schema::feature::FeatureSpec;
+use docent_types::schema::orders::{AmountMeaning, StatusMeaning};
 use docent_types::schema::spec::{AttributeTypeSpec, EventTypeSpec, SchemaSpec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -79,6 +80,30 @@ pub struct Schema {
     /// for the guest of the order or session, and nobody can be merged with them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guest_ids: Vec<String>,
+    /// The currency in which revenue is reported, such as `EUR`. Amounts that state none are taken to be in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub currency: Option<String>,
+    /// What one unit of each other currency is worth in `currency`, by its code. The rates apply to all past sales.
+    /// Revenue in a currency without a rate is reported separately.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub exchange_rates: BTreeMap<String, f64>,
+    /// Whether an event of the type `checkout` is a sale. Unless it is set, it becomes false once other purchases
+    /// arrive as well. A change that leaves it out keeps it as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkout_is_sale: Option<bool>,
+    /// The zone of the times in orders that state none, such as `Europe/Berlin`. A change with neither this nor a
+    /// `revision` keeps it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
+    /// What the shop's statuses of orders mean: `sale`, `unpaid`, `cancelled` or `returned`; at most 200.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub order_statuses: BTreeMap<String, StatusMeaning>,
+    /// What columns of order lines hold: `price`, `line_total`, `line_paid`, `line_discount`, `discount_percent`,
+    /// `order_discount`, `order_paid`, `order_total`, `shipping`, `tax`, `refund` or `ignore`; at most 200.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub order_amounts: BTreeMap<String, AmountMeaning>,
     /// How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names, such as
     /// `Video Played`. These mappings take precedence over the built-in ones of e-commerce events.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -123,6 +148,12 @@ impl From<SchemaSpec> for Schema {
             daily_training,
             automatic_expiry,
             guest_ids,
+            currency,
+            exchange_rates,
+            checkout_is_sale,
+            time_zone,
+            order_statuses,
+            order_amounts,
             collector,
         } = spec;
         let features = features
@@ -147,6 +178,12 @@ impl From<SchemaSpec> for Schema {
             daily_training,
             automatic_expiry,
             guest_ids,
+            currency,
+            exchange_rates,
+            checkout_is_sale,
+            time_zone,
+            order_statuses,
+            order_amounts,
             collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
             dry_run: false,
         }
@@ -172,6 +209,12 @@ impl From<Schema> for SchemaSpec {
             daily_training,
             automatic_expiry,
             guest_ids,
+            currency,
+            exchange_rates,
+            checkout_is_sale,
+            time_zone,
+            order_statuses,
+            order_amounts,
             collector,
             ..
         } = schema;
@@ -196,6 +239,12 @@ impl From<Schema> for SchemaSpec {
             daily_training,
             automatic_expiry,
             guest_ids,
+            currency,
+            exchange_rates,
+            checkout_is_sale,
+            time_zone,
+            order_statuses,
+            order_amounts,
             collector: collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
     }

@@ -5,7 +5,8 @@ use crate::NodeId;
 use crate::api_key::MAX_RATE_LIMIT;
 use crate::arrivals::{ConnectorState, EventArrivals};
 use crate::backup::{ClusterLineage, RestoreState};
-use crate::codec::{FieldSince34, FieldSince35};
+use crate::checkout::SaleReports;
+use crate::codec::{FieldSince34, FieldSince35, FieldSince36};
 use crate::error::{Error, ErrorKind, Result};
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::import::ImportEntry;
@@ -130,6 +131,9 @@ pub struct CollectionState {
     /// The connectors and imports that have reported and are not retired, by name.
     #[serde(with = "FieldSince35::<30>")]
     pub connectors: BTreeMap<String, ConnectorState>,
+    /// Whether checkouts and purchases have arrived.
+    #[serde(with = "FieldSince36::<31>")]
+    pub sale_reports: SaleReports,
 }
 
 impl CollectionState {

@@ -3,7 +3,9 @@
 //!
 //! [`results`] has the counts and what follows from them, and [`outliers`] limits the influence of single users.
 //! [`traffic`] estimates how long an experiment will need, and [`rollout`] checks the roll-out of an arm.
+//! [`currencies`] tells whether revenue is comparable.
 
+pub mod currencies;
 pub mod outliers;
 pub mod results;
 pub mod rollout;
@@ -85,6 +87,11 @@ impl ExperimentMetric {
             ExperimentMetric::Revenue => "revenue",
             ExperimentMetric::TotalRevenue => "total_revenue",
         }
+    }
+
+    /// Returns true if the metric is an amount of money.
+    pub fn is_revenue(self) -> bool {
+        matches!(self, ExperimentMetric::Revenue | ExperimentMetric::TotalRevenue)
     }
 
     /// Returns the metric's name in a sentence.
@@ -354,7 +361,7 @@ pub enum ExperimentChange {
 }
 
 /// The record that a user was shown a list of an experiment. It is stored in the user's shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrollment {
     pub experiment: ExperimentId,
     /// The index of the user's arm.
@@ -363,6 +370,19 @@ pub struct Enrollment {
     pub enrolled_ms: i64,
     #[serde(with = "FieldSince35::<4>")]
     pub earlier_outcome: EarlierOutcome,
+    /// Set for the enrollment of a visitor who was merged into an account with one of its own. It follows that one in
+    /// the account's record, chooses no arm, and keeps the outcomes of the visit.
+    #[serde(with = "FieldSince36::<5>")]
+    pub merge: Option<EnrollmentMerge>,
+}
+
+/// When a visitor was merged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnrollmentMerge {
+    /// By the clock of the gateway, in milliseconds since 1970.
+    pub merged_ms: i64,
+    /// The account's events up to this log index are not the visitor's. The account's shard fills it in.
+    pub log_index: u64,
 }
 
 /// What a user did in the [`EARLIER_OUTCOME_DAYS`] before their enrollment. Comparisons adjust for it.
@@ -375,7 +395,7 @@ pub struct EarlierOutcome {
     pub click_count: u32,
     /// All purchases that were not refunded in full, clicked or not.
     pub purchase_count: u32,
-    /// Their value less refunds, multiplied by [`REVENUE_SCALE`].
+    /// Their value less refunds, multiplied by [`REVENUE_SCALE`]. Of currencies without a rate, only one counts.
     pub scaled_revenue: u64,
 }
 

@@ -70,7 +70,7 @@ impl Schema {
             OutcomeLevel::DeclaredGoal
         } else if self.is_purchase(event_type) {
             OutcomeLevel::Purchase
-        } else if defaults::states_preference(event_type) {
+        } else if defaults::states_preference(event_type) || self.is_opened_checkout(event_type) {
             OutcomeLevel::Preference
         } else {
             OutcomeLevel::Engagement

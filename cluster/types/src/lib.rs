@@ -14,6 +14,8 @@
 //! | [`append`] | the commands that store events and fold them into blocks |
 //! | [`event_source`] | where an event came from |
 //! | [`packed_impressions`] | the ids of impressions |
+//! | [`order`] | one reading of an order |
+//! | [`line_marks`] | what readings and the settlement note on an order's events |
 //! | [`order_line`] | what an event says about its order |
 //! | [`order_owner`] | the search for the users who have an order |
 //! | [`pseudonym`] | the text forms of the pseudonyms that replace user, session and event ids |
@@ -22,7 +24,8 @@
 //! | [`user_export`] | the export of everything about one person |
 //! | [`user_vector`] | user vectors that were computed elsewhere |
 //! | [`ancillary`] | postage, bags and fees, which lists leave out |
-//! | [`currency`] | the currency of a purchase |
+//! | [`currency`] | the currency of a purchase, and exchange rates |
+//! | [`checkout`] | whether a `checkout` is a sale |
 //! | [`guest`] | user ids that stand for no single person |
 //! | [`goal`] | the outcome at which lists aim |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
@@ -84,6 +87,7 @@ pub mod arrivals;
 pub mod audience;
 pub mod backup;
 pub mod burst;
+pub mod checkout;
 pub mod click_model;
 pub mod clicked_lists;
 pub mod cluster_time;
@@ -108,6 +112,7 @@ pub mod import;
 pub mod item;
 pub mod legacy;
 pub mod limits;
+pub mod line_marks;
 pub mod list_kind;
 pub mod listing;
 pub mod machine;
@@ -116,6 +121,7 @@ pub mod metadata;
 pub mod model_import;
 pub mod model_updates;
 pub mod opt_out_periods;
+pub mod order;
 pub mod order_line;
 pub mod order_owner;
 pub mod packed_impressions;

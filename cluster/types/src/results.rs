@@ -1,6 +1,8 @@
 //! The counts behind the results: what lists have earned by day, origin and item. None names a user.
 
 use crate::DAY_MS;
+use crate::codec::FieldSince36;
+use crate::currency::CurrencyCode;
 use crate::id::{EventId, ItemId, UserId};
 use crate::list_kind::ListKind;
 use crate::query::QuerySubject;
@@ -72,8 +74,6 @@ impl OriginId {
     pub const UNCOUNTED: OriginId = OriginId(2);
     /// Purchases without a value.
     pub const UNPRICED: OriginId = OriginId(3);
-    /// Purchases that state their currency. The key has its code in place of an item. These counts are never stored.
-    pub const CURRENCY: OriginId = OriginId(4);
     const FIRST_LIST: OriginId = OriginId(16);
 
     /// Returns false for the reserved numbers.
@@ -90,12 +90,15 @@ pub struct ResultKey {
     pub origin: OriginId,
     /// `None` for all items together.
     pub item_id: Option<ItemId>,
+    /// The currency of the sales. It is `None` for those that state none, and for all other counts.
+    #[serde(with = "FieldSince36::<4>")]
+    pub currency: Option<CurrencyCode>,
 }
 
 impl ResultKey {
-    /// Returns true unless the key is about a single item.
-    pub fn is_total(&self) -> bool {
-        self.item_id.is_none() || self.origin == OriginId::CURRENCY
+    /// Returns the key of the counts of all items that have no currency.
+    pub fn total(day: u32, origin: OriginId) -> ResultKey {
+        ResultKey { day, origin, item_id: None, currency: None }
     }
 }
 
@@ -194,12 +197,13 @@ impl ResultsQuery {
         origin.is_list() && self.origins.as_ref().is_none_or(|origins| origins.contains(&origin))
     }
 
-    /// Returns the key of the row to which a count belongs.
+    /// Returns the key of the row to which a count belongs, with the count's currency.
     pub fn row_key(&self, key: &ResultKey) -> ResultKey {
         ResultKey {
             day: if self.by_day { key.day } else { self.first_day },
             origin: if self.by_origin { key.origin } else { OriginId::ALL_LISTS },
             item_id: key.item_id.clone(),
+            currency: key.currency,
         }
     }
 }

@@ -9,8 +9,10 @@
 //! | [`defaults`] | the event types of a new cluster |
 //! | [`feature`] | the ranker's time-window features |
 //! | [`measure`] | values that set the strength of a like |
+//! | [`orders`] | the answers to the questions of imports of orders |
 //! | `privacy` | the settings that only an operator may change |
 //! | [`recommendation_store`] | the settings of the recommendation store |
+//! | `removals` | the event types that undo an addition |
 //! | [`spec`] | the schema as users write it in JSON and TOML |
 
 pub mod attribute;
@@ -18,12 +20,14 @@ pub mod collector;
 pub mod defaults;
 pub mod feature;
 pub mod measure;
+pub mod orders;
 mod privacy;
 pub mod recommendation_store;
+mod removals;
 pub mod spec;
 
 use crate::anonymity::{MAX_ANONYMITY_THRESHOLD, NO_ANONYMITY_THRESHOLD};
-use crate::codec::{FieldSince34, FieldSince35};
+use crate::codec::{FieldSince34, FieldSince35, FieldSince36};
 use crate::error::{Error, Result};
 use crate::limits::MAX_ID_BYTES;
 use crate::order_line::CANCELLATION_TYPE;
@@ -33,6 +37,7 @@ use attribute::AttributeType;
 use collector::CollectorMappings;
 use feature::WindowFeatures;
 use measure::ValueMeasure;
+use orders::OrderSettings;
 use recommendation_store::RecommendationStoreSettings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -93,6 +98,17 @@ pub struct Schema {
     /// Plain user ids that stand for many people. See [`crate::guest`].
     #[serde(default, with = "FieldSince35::<16>")]
     pub guest_ids: Vec<String>,
+    #[serde(default, with = "FieldSince36::<17>")]
+    pub orders: Option<OrderSettings>,
+    /// The code of the currency in which revenue is reported. See [`crate::currency`].
+    #[serde(default, with = "FieldSince36::<18>")]
+    pub currency: Option<String>,
+    /// What one unit of each other currency is worth in `currency`.
+    #[serde(default, with = "FieldSince36::<19>")]
+    pub exchange_rates: BTreeMap<String, f64>,
+    /// It is `None` until something speaks against it. See [`crate::checkout`].
+    #[serde(default, with = "FieldSince36::<20>")]
+    pub checkout_is_sale: Option<bool>,
 }
 
 /// The item attributes that make items the parts of a series, which users consume in order.
@@ -132,6 +148,9 @@ pub struct EventType {
     /// What the values measure, if they set the strength of a like. An event without a value is an ordinary like.
     #[serde(default, with = "FieldSince34::<9>")]
     pub measure: Option<ValueMeasure>,
+    /// The types whose events a negative one undoes, if it is no dislike. See [`Schema::is_removal`].
+    #[serde(default, with = "FieldSince36::<10>")]
+    pub undoes: Vec<String>,
 }
 
 /// The feedback that an event gives on its item.
@@ -186,6 +205,10 @@ impl Default for Schema {
             is_daily_training_off: false,
             has_automatic_expiry: false,
             guest_ids: Vec::new(),
+            orders: None,
+            currency: None,
+            exchange_rates: BTreeMap::new(),
+            checkout_is_sale: None,
         }
     }
 }
@@ -233,8 +256,16 @@ impl Schema {
         self.validate_goal()?;
         self.validate_series()?;
         self.validate_guest_ids()?;
+        self.validate_currencies()?;
+        self.validate_removals()?;
+        self.orders.iter().try_for_each(OrderSettings::validate)?;
         collector::validate(&self.collector)?;
         feature::validate(&self.features, items)
+    }
+
+    /// Returns the name of the zone in which the collection's sources state their local times.
+    pub fn time_zone(&self) -> Option<&str> {
+        self.orders.as_ref()?.time_zone.as_deref()
     }
 
     fn validate_ancillary_items(&self) -> Result<()> {
@@ -281,7 +312,12 @@ impl Schema {
     /// A cancellation has none, although the default schema lists it among the dislikes. Replicas create that schema
     /// when they apply a command, so it must stay the same in all releases that can run together.
     pub fn feedback_type(&self, event_type: &str) -> Option<&EventType> {
-        self.types.get(event_type).filter(|_| event_type != CANCELLATION_TYPE)
+        let declared = self.types.get(event_type).filter(|_| event_type != CANCELLATION_TYPE)?;
+        // Whoever has only opened the checkout may still want the item, as with a cart.
+        if self.is_opened_checkout(event_type) && *declared == defaults::purchase() {
+            return Some(&defaults::OPENED_CHECKOUT);
+        }
+        Some(declared)
     }
 
     /// Returns an event's signed weight: positive for a like, negative for a dislike, and otherwise 0.
@@ -298,12 +334,12 @@ impl Schema {
     /// section those with one of the usual names, such as `purchase` and `order`.
     pub fn is_purchase(&self, event_type: &str) -> bool {
         match &self.recommendations {
-            Some(settings) => settings.purchases.iter().any(|name| name == event_type),
-            None => defaults::PURCHASE_TYPES.contains(&event_type),
+            Some(settings) => self.is_purchase_among(&settings.purchases, event_type),
+            None => defaults::PURCHASE_TYPES.contains(&event_type) && !self.is_opened_checkout(event_type),
         }
     }
 
-    /// Returns the event types that count as purchases.
+    /// Returns the event types that are listed as purchases. [`Self::is_purchase_among`] tells which of them count.
     pub fn purchase_types(&self) -> Vec<String> {
         match &self.recommendations {
             Some(settings) => settings.purchases.clone(),
@@ -322,9 +358,13 @@ impl Schema {
         changes.extend(describe_map_changes("item attribute ", &self.attributes.items, &new.attributes.items));
         changes.extend(self.describe_new_user_id_attributes(new));
         changes.extend(describe_map_changes("user attribute ", &self.attributes.users, &new.attributes.users));
+        changes.extend(describe_map_changes("exchange rate ", &self.exchange_rates, &new.exchange_rates));
         changes.extend(describe_map_changes("feature ", &self.features, &new.features));
         changes.extend(describe_map_changes("tracked event ", &self.collector, &new.collector));
         changes.extend(describe_map_changes("ancillary item ", &self.ancillary_items, &new.ancillary_items));
+        let [old_orders, new_orders] = [self, new].map(|schema| schema.orders.clone().unwrap_or_default());
+        changes.extend(describe_map_changes("order status ", &old_orders.statuses, &new_orders.statuses));
+        changes.extend(describe_map_changes("order amount ", &old_orders.amounts, &new_orders.amounts));
         changes
             .extend(recommendation_store::describe_change(self.recommendations.as_ref(), new.recommendations.as_ref()));
         if self.anonymity_threshold != new.anonymity_threshold {
@@ -349,7 +389,7 @@ impl Schema {
     }
 
     /// Returns the names and values of the settings whose changes need no explanation.
-    fn plain_settings(&self) -> [(&'static str, String); 7] {
+    fn plain_settings(&self) -> [(&'static str, String); 10] {
         let series = self.series.as_ref().map(|series| format!("{} and {}", series.name, series.part));
         [
             ("default_keep_days", describe_period(self.default_keep_days)),
@@ -358,6 +398,9 @@ impl Schema {
             ("series", series.unwrap_or_else(|| "none".to_owned())),
             ("daily_training", (!self.is_daily_training_off).to_string()),
             ("automatic_expiry", self.has_automatic_expiry.to_string()),
+            ("time_zone", self.time_zone().unwrap_or("none").to_owned()),
+            ("currency", self.currency.as_deref().unwrap_or("none").to_owned()),
+            ("checkout_is_sale", self.checkout_is_sale.map_or("automatic".to_owned(), |is_sale| is_sale.to_string())),
             ("guest_ids", format!("{:?}", self.guest_ids)),
         ]
     }
@@ -424,7 +467,7 @@ pub fn check_attributes<'a>(
 
 impl EventType {
     /// Creates a type of weight 1 whose meaning does not depend on the event's value.
-    pub fn new(meaning: FeedbackKind, hides: HidePolicy) -> EventType {
+    pub const fn new(meaning: FeedbackKind, hides: HidePolicy) -> EventType {
         EventType {
             meaning,
             weight: 1.0,
@@ -432,9 +475,10 @@ impl EventType {
             likes_from: None,
             dislikes_below: None,
             hides,
-            counts_as_popular: meaning == FeedbackKind::Positive,
+            counts_as_popular: matches!(meaning, FeedbackKind::Positive),
             keep_days: None,
             measure: None,
+            undoes: Vec::new(),
         }
     }
 
@@ -638,6 +682,9 @@ impl fmt::Display for EventType {
         }
         if let Some(measure) = self.measure {
             write!(f, ", stronger with the {} in its value", measure.name())?;
+        }
+        if !self.undoes.is_empty() {
+            write!(f, ", undoes {}", self.undoes.join(" and "))?;
         }
         if self.weight != 1.0 {
             write!(f, ", weight {}", self.weight)?;

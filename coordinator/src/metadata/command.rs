@@ -9,6 +9,7 @@ use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::arrivals::ConnectorUpdate;
 use docent_types::backup::BackupReport;
 use docent_types::backup::serving::ServingRecord;
+use docent_types::checkout::SaleReport;
 use docent_types::codec::FieldSince35;
 use docent_types::collection::{CollectionChange, ReachedStorageLimit};
 use docent_types::experiment::ExperimentChange;
@@ -274,6 +275,8 @@ pub enum CoordinatorCommand {
     RecordMachine { member: NodeId, machine: String },
     /// Raises the format of a cluster that is too old for its nodes to serve. Has no effect on a newer one.
     RaiseFormat(u8),
+    /// Records that checkouts or purchases have arrived, which may decide that a checkout is no sale.
+    ReportSales { import: Option<u32>, report: SaleReport },
 }
 
 impl CoordinatorCommand {

@@ -94,6 +94,7 @@ impl CollectionEditor<'_> {
             CoordinatorCommand::SetSchema(schema) => self.set_schema(schema),
             CoordinatorCommand::ChangeScenarios(changes) => self.change_scenarios(changes),
             CoordinatorCommand::EditScenarios { edit, now_ms } => self.edit_scenarios(edit, now_ms),
+            CoordinatorCommand::ReportSales { import, report } => Ok(self.report_sales(import, report)),
             CoordinatorCommand::RecordImport(import) => self.record_import(import),
             CoordinatorCommand::RecordEventArrival { day, event_count } => {
                 Ok(self.record_event_arrival(day, event_count))

@@ -1,7 +1,7 @@
 //! Adds and updates entries in the registry of imports.
 
 use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, not_bootstrapped};
-use docent_types::import::{ImportEntry, MAX_IMPORTS};
+use docent_types::import::{ImportEntry, MAX_DECLARATION_BYTES, MAX_IMPORTS};
 
 impl CollectionEditor<'_> {
     /// Adds or updates an import. Number 0 asks for the next free number; a restored backup supplies its own numbers.
@@ -18,10 +18,22 @@ impl CollectionEditor<'_> {
         if self.collection.imports.get(&number) == Some(&import) {
             return Ok(CommandEffect::Unchanged(CommandOutput::Import(number)));
         }
+        if import.undone_ms.is_some() {
+            self.forget_sales_of(number);
+        }
         let imports = &mut self.collection_mut().imports;
         imports.insert(number, import);
         while imports.len() > MAX_IMPORTS {
             imports.pop_first();
+        }
+        let mut kept_bytes = 0;
+        for import in imports.values_mut().rev() {
+            let bytes = import.declaration_bytes();
+            if kept_bytes + bytes > MAX_DECLARATION_BYTES {
+                import.declarations.clear();
+            } else {
+                kept_bytes += bytes;
+            }
         }
         Ok(CommandEffect::Changed(CommandOutput::Import(number)))
     }

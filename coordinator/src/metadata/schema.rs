@@ -1,6 +1,7 @@
 //! Replaces the schema with optimistic concurrency control. A job keeps the revision with which it was queued.
 
 use super::{ApplyResult, CollectionEditor, CommandEffect, CommandOutput, conflict, not_bootstrapped};
+use docent_types::checkout::SaleReport;
 use docent_types::collection::CollectionState;
 use docent_types::metadata::TrainingJob;
 use docent_types::schema::Schema;
@@ -26,13 +27,46 @@ impl CollectionEditor<'_> {
                 current.revision, schema.revision
             )));
         }
-        let replaced = current.clone();
+        let revision = self.replace_schema(schema);
+        Ok(CommandEffect::Changed(CommandOutput::Revision(revision)))
+    }
+
+    pub(super) fn report_sales(&mut self, import: Option<u32>, report: SaleReport) -> CommandEffect {
+        let is_undone = import.and_then(|number| self.collection.imports.get(&number)?.undone_ms).is_some();
+        if is_undone || self.collection.sale_reports.includes(import, report) {
+            return CommandEffect::Unchanged(CommandOutput::Done);
+        }
+        self.collection_mut().sale_reports.add(import, report);
+        if self.collection.sale_reports.has_opened_checkouts() {
+            self.change_checkout(None, Some(false));
+        }
+        CommandEffect::Changed(CommandOutput::Done)
+    }
+
+    /// Makes checkouts sales again if only this import, which was undone, has spoken against it.
+    pub(super) fn forget_sales_of(&mut self, import: u32) {
+        let had_opened_checkouts = self.collection.sale_reports.has_opened_checkouts();
+        self.collection_mut().sale_reports.remove_import(import);
+        if had_opened_checkouts && !self.collection.sale_reports.has_opened_checkouts() {
+            self.change_checkout(Some(false), None);
+        }
+    }
+
+    fn change_checkout(&mut self, from: Option<bool>, to: Option<bool>) {
+        if self.collection.schema.checkout_is_sale == from {
+            self.replace_schema(Schema { checkout_is_sale: to, ..Schema::clone(&self.collection.schema) });
+        }
+    }
+
+    /// Returns the new revision.
+    fn replace_schema(&mut self, schema: Schema) -> u64 {
+        let replaced = self.collection.schema.clone();
         let revision = replaced.revision + 1;
         let collection = self.collection_mut();
         collection.schema = Arc::new(Schema { revision, ..schema });
         collection.earlier_schemas.insert(replaced.revision, replaced);
         remove_unused_schemas(collection);
-        Ok(CommandEffect::Changed(CommandOutput::Revision(revision)))
+        revision
     }
 }
 
@@ -48,6 +82,8 @@ mod tests {
     use crate::metadata::property_tests::MetadataFixture;
     use crate::metadata::{CoordinatorCommand, CoordinatorOutcome};
     use docent_types::ErrorKind;
+    use docent_types::checkout::{EventSender, SaleReport};
+    use docent_types::import::ImportEntry;
     use docent_types::schema::{EventType, FeedbackKind, HidePolicy, Schema};
     use docent_types::training::TrainSettings;
 
@@ -70,6 +106,21 @@ mod tests {
         assert_eq!(log.state.metadata().index, index, "retrying a change that was already applied should succeed");
         declare(&mut log, "lick", 2).unwrap();
         assert_eq!(log.collection().schema.revision, 3);
+    }
+
+    #[test]
+    fn purchases_make_checkouts_no_sales_until_their_import_is_undone() {
+        let mut log = MetadataFixture::with_nodes(2);
+        let checkouts = SaleReport { checkouts: EventSender::Backend, ..SaleReport::default() };
+        log.expect_ok(CoordinatorCommand::ReportSales { import: None, report: checkouts });
+        assert_eq!(log.collection().schema.revision, 1);
+        let purchases = SaleReport { purchases: EventSender::Backend, ..SaleReport::default() };
+        log.expect_ok(CoordinatorCommand::ReportSales { import: Some(1), report: purchases });
+        assert!(!log.collection().schema.is_purchase("checkout"));
+        let import =
+            ImportEntry { number: 1, source: "a.csv".to_owned(), undone_ms: Some(5), ..ImportEntry::default() };
+        log.expect_ok(CoordinatorCommand::RecordImport(import));
+        assert!(log.collection().schema.is_purchase("checkout"));
     }
 
     #[test]

@@ -47,7 +47,9 @@ impl CoordinatorCommand {
             Self::RestoreServingRecord(record) => matches!(record, ServingRecord::Experiment(_)),
             // A full collection must be able to replace a leaked key, and to import take-downs or undo an import. These
             // registries have a fixed capacity in bytes.
-            Self::CreateApiKey(_) | Self::RecordImport(_) | Self::UpdateConnector { .. } => false,
+            Self::CreateApiKey(_) | Self::RecordImport(_) | Self::ReportSales { .. } | Self::UpdateConnector { .. } => {
+                false
+            }
             // The others remove or restrict something, or record the cluster's own work.
             Self::Bootstrap(_)
             | Self::RegisterCoordinators(_)

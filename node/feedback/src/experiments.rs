@@ -2,6 +2,8 @@
 //!
 //! Nothing is accumulated, so erasures, retries, late events and shard splits need no correction.
 
+mod units;
+
 use crate::EventInterpretation;
 use crate::activity::UserActivity;
 use crate::attribution::AttributionWindow;
@@ -16,11 +18,12 @@ use docent_shard::users::enrollments::{FULL_CONSENT, scan_enrollments};
 use docent_shard::{StateView, UserShard};
 use docent_types::experiment::results::{ArmCounts, ExperimentCounts, PerMetric};
 use docent_types::experiment::traffic::TrafficSample;
-use docent_types::experiment::{AttributionRules, CountRequest, EARLIER_OUTCOME_DAYS, EarlierOutcome};
+use docent_types::experiment::{AttributionRules, CountRequest, EARLIER_OUTCOME_DAYS, EarlierOutcome, Enrollment};
 use docent_types::results::REVENUE_SCALE;
 use docent_types::schema::Schema;
 use docent_types::{DAY_MS, ItemId, Result, Slot, SlotRange, UserId};
 use std::ops::ControlFlow;
+use units::ExperimentUnits;
 
 /// A sample of traffic ends with the slot in which it has read this many users and events.
 const MAX_SAMPLED_RECORDS: usize = 200_000;
@@ -47,7 +50,8 @@ struct EventsByTrust {
 
 impl EventsByTrust {
     /// Adds the user to a sample, as if they had been enrolled at the start of its period.
-    fn add_to_sample(self, rules: &AttributionRules, has_covariate: bool, sample: &mut TrafficSample) {
+    fn add_to_sample(self, context: CountContext<'_>, has_covariate: bool, sample: &mut TrafficSample) {
+        let rules = &context.request.attribution;
         for event in self.trusted.iter().chain(&self.untrusted) {
             if event.list.is_some() {
                 sample.first_click_ms = sample.first_click_ms.min(event.timestamp_ms);
@@ -62,38 +66,49 @@ impl EventsByTrust {
         for (mut events, counts) in [(with_browsers, &mut sample.with_browsers), (self, &mut sample.backend)] {
             let mut earlier_outcome = EarlierOutcome::default();
             if has_covariate {
-                earlier_outcome = outcome_before(events.trusted.iter().copied(), rules, start_ms);
+                earlier_outcome = outcome_before(events.trusted.iter().copied(), rules, context.schema, start_ms);
             }
             for event in events.trusted.iter_mut().chain(&mut events.untrusted) {
                 if event.timestamp_ms < start_ms {
                     event.list = None;
                 }
             }
-            counts.add_user(0, events.into_totals(rules, start_ms), earlier_outcome);
+            let enrollment = Enrollment { enrolled_ms: start_ms, earlier_outcome, ..Enrollment::default() };
+            events.add_to_counts(ExperimentUnits(&[enrollment]), context, counts);
         }
     }
 
-    /// Returns the user's totals. An untrusted click is not counted, but it credits a trusted purchase: only the page
-    /// sees the click, and a stranger gains nothing by it without paying.
-    fn into_totals(self, rules: &AttributionRules, enrolled_ms: i64) -> PerMetric<f64> {
-        let EventsByTrust { mut trusted, untrusted, .. } = self;
-        let window = AttributionWindow::from_hours(rules.window_hours);
-        let mut user = UserSales::new(&trusted, window);
-        let mut totals = PerMetric { clicks: user.clicks.len() as f64, ..PerMetric::default() };
+    /// Adds a person to the counts, once for each of their enrollments. An untrusted click is not counted, but it credits
+    /// a trusted purchase: only the page sees the click, and a stranger gains nothing by it without paying.
+    fn add_to_counts(self, units: ExperimentUnits<'_>, context: CountContext<'_>, counts: &mut ExperimentCounts) {
+        let EventsByTrust { trusted: mut events, untrusted, .. } = self;
+        let window = AttributionWindow::from_hours(context.request.attribution.window_hours);
+        let mut user = UserSales::new(&events, window);
+        let mut totals = vec![PerMetric::<f64>::default(); units.0.len()];
+        for &click in &user.clicks {
+            totals[units.of_click(&events[click])].clicks += 1.0;
+        }
         if !untrusted.is_empty() {
-            trusted.extend(untrusted.into_iter().filter(|event| event.order_event.is_none()));
-            user = UserSales::new(&trusted, window);
+            events.extend(untrusted.into_iter().filter(|event| event.order_event.is_none()));
+            user = UserSales::new(&events, window);
         }
         for sale in user.sales {
-            if sale.click.is_some() {
-                totals.purchases += 1.0;
-                totals.revenue += sale.revenue;
+            let counted = context.schema.convert(sale.paid());
+            if let Some(click) = sale.click {
+                let unit = units.of_click(&events[click]);
+                totals[unit].purchases += 1.0;
+                totals[unit].revenue += counted.amount;
+                counts.currencies.add_attributed(units.0[unit].arm, sale.paid(), counted.currency);
             }
-            if sale.purchase.timestamp_ms >= enrolled_ms {
-                totals.total_revenue += sale.revenue;
+            let unit = units.of_sale(&sale, &events);
+            if sale.purchase.timestamp_ms >= units.0[unit].enrolled_ms {
+                totals[unit].total_revenue += counted.amount;
+                counts.currencies.add_to_total(units.0[unit].arm, sale.paid(), counted.currency);
             }
         }
-        totals
+        for (enrollment, totals) in units.0.iter().zip(totals) {
+            counts.add_user(enrollment.arm, totals, enrollment.earlier_outcome);
+        }
     }
 }
 
@@ -110,21 +125,31 @@ pub fn earlier_outcome(
         let is_trusted = rules.trust_browsers || !event.is_from_browser;
         if is_trusted && (list.is_some() || order_event.is_some()) {
             let product = interpretation.products.product_of(activity.item_id(event));
-            events.push(SalesEvent { timestamp_ms: event.timestamp_ms, product, list, order_event });
+            events.push(SalesEvent {
+                timestamp_ms: event.timestamp_ms,
+                log_index: event.sequence.log_index,
+                product,
+                list,
+                order_event,
+            });
         }
     }
-    outcome_before(events, rules, interpretation.now_ms)
+    outcome_before(events, rules, interpretation.schema, interpretation.now_ms)
 }
 
 fn outcome_before(
     events: impl IntoIterator<Item = SalesEvent>,
     rules: &AttributionRules,
+    schema: &Schema,
     end_ms: i64,
 ) -> EarlierOutcome {
     let period = end_ms - EARLIER_OUTCOME_DAYS * DAY_MS..end_ms;
     let events = Vec::from_iter(events.into_iter().filter(|event| period.contains(&event.timestamp_ms)));
     let user = UserSales::new(&events, AttributionWindow::from_hours(rules.window_hours));
-    let revenue: f64 = user.sales.iter().map(|sale| sale.revenue).sum();
+    let amounts = user.sales.iter().map(|sale| schema.convert(sale.paid()));
+    let currency = amounts.clone().filter_map(|money| money.currency).min();
+    let comparable = amounts.filter(|money| money.currency.is_none() || money.currency == currency);
+    let revenue: f64 = comparable.map(|money| money.amount).sum();
     EarlierOutcome {
         click_count: user.clicks.len() as u32,
         purchase_count: user.sales.len() as u32,
@@ -146,11 +171,11 @@ pub fn count_experiment(
     let request = context.request;
     let hasher = ExperimentHasher::new(shard.hasher(), request.id);
     let mut counts = ExperimentCounts::new(context.counted_at_ms, vec![ArmCounts::default(); request.arm_count]);
-    scan_enrollments(view, slots, |user_id, enrollments| {
-        let enrollment = enrollments.iter().find(|enrollment| enrollment.experiment == request.id);
-        let Some(enrollment) = enrollment.filter(|enrollment| enrollment.arm < request.arm_count) else {
+    scan_enrollments(view, slots, |user_id, mut enrollments| {
+        enrollments.retain(|enrollment| enrollment.experiment == request.id && enrollment.arm < request.arm_count);
+        if enrollments.is_empty() {
             return Ok(());
-        };
+        }
         let events = match shard.user_record(view, &user_id)? {
             None => EventsByTrust::default(),
             // A visitor who is being merged is counted with the account.
@@ -158,10 +183,10 @@ pub fn count_experiment(
             Some(user) => read_sales_events(shard, view, &user_id, &user, context, Some(&hasher))?,
         };
         counts.untrusted_event_count += events.untrusted.len() as u64;
-        let totals = events.into_totals(&request.attribution, enrollment.enrolled_ms);
-        counts.add_user(enrollment.arm, totals, enrollment.earlier_outcome);
+        events.add_to_counts(ExperimentUnits(&enrollments), context, &mut counts);
         Ok(())
     })?;
+    counts.drop_incomparable_revenue();
     Ok(counts)
 }
 
@@ -192,7 +217,7 @@ pub fn sample_traffic(
                 read_count += events.read_count;
                 // Somebody who has come as a visitor may be enrolled before they log in, and so without their history.
                 let has_covariate = has_covariates && user.visitors.is_empty();
-                events.add_to_sample(&context.request.attribution, has_covariate, &mut sample);
+                events.add_to_sample(context, has_covariate, &mut sample);
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -234,7 +259,13 @@ fn read_sales_events(
             let product = fingerprint(product_id(check_stored_id(ItemId::new(record.item_id))?).as_str());
             let is_trusted = request.attribution.trust_browsers || !record.is_from_browser();
             let group = if is_trusted { &mut events.trusted } else { &mut events.untrusted };
-            group.push(SalesEvent { timestamp_ms: record.timestamp_ms, product, list, order_event });
+            group.push(SalesEvent {
+                timestamp_ms: record.timestamp_ms,
+                log_index: record.sequence.log_index,
+                product,
+                list,
+                order_event,
+            });
             Ok(())
         })
     })?;

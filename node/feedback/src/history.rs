@@ -107,7 +107,7 @@ pub struct UserHistoryView {
     pub ignored_items: Option<IgnoredItems>,
     /// Empty unless the user has a recent impression event, or a recent like with a recommendation id.
     pub exposure: RecentExposureEvents,
-    /// True if the user has refunds or copies of an order. Only then does the history depend on
+    /// True if the user has refunds, removals or copies of an order. Only then does the history depend on
     /// [`EventInterpretation::products`].
     pub has_refunds: bool,
 }
@@ -263,7 +263,7 @@ pub fn find_hiding_event(
         let until = match hides_until(event, newest_likes_ms.get(variant).copied()) {
             None => continue,
             Some(i64::MAX) if event.fields.order_role == Some(OrderRole::Return) => HidingEnd::Purchase,
-            Some(i64::MAX) if event.signal < 0.0 => HidingEnd::Like,
+            Some(i64::MAX) if event.signal < 0.0 || schema.is_removal(&event_type) => HidingEnd::Like,
             Some(i64::MAX) => HidingEnd::Never,
             Some(until_ms) => HidingEnd::Time(until_ms),
         };
@@ -385,7 +385,15 @@ mod tests {
     fn impression(list: u64, time_ms: i64, is_from_browser: bool) -> HistoryEvent {
         let report = Some(ImpressionReport { list, time_ms, is_from_browser });
         let fields = HistoryEventFields { is_recent_impression: true, report, ..HistoryEventFields::default() };
-        HistoryEvent { item_id_range: 0..0, timestamp_ms: time_ms, signal: 0.0, is_void: false, fields }
+        HistoryEvent {
+            item_id_range: 0..0,
+            timestamp_ms: time_ms,
+            signal: 0.0,
+            is_void: false,
+            type_number: None,
+            is_purchase: false,
+            fields,
+        }
     }
 
     #[test]

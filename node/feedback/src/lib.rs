@@ -1,12 +1,14 @@
 //! Says what a user's stored events mean, for queries, live counts, results, experiments and training.
 //!
 //! The crate is pure, and only reads the records of `docent-shard`. No replica's bytes depend on the release that reads
-//! them, so a release may change these rules. The first three modules hold the rules, and all others apply them.
+//! them, so a release may change these rules. The first five modules hold the rules, and all others apply them.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `meaning` | **what one event means:** its signal, its role in an order, and its list |
-//! | `orders` | **what was kept:** the matching of refunds with purchases, and of the copies of an order |
+//! | `orders` | **what was kept:** the matching of refunds with purchases |
+//! | `unchosen` | **what was chosen:** gifts and the parts of kits |
+//! | `removals` | **what was undone:** additions to carts and wish lists |
 //! | [`attribution`] | **what led to what:** the credit of a click, and its window |
 //! | [`activity`] | a user's classified events, which new ones update |
 //! | `sales` | a user's clicks and net revenue under those rules |
@@ -37,10 +39,12 @@ mod meaning;
 mod orders;
 pub mod popularity_counts;
 pub mod purchases;
+mod removals;
 pub mod results;
 mod sales;
 mod signals;
 pub mod training;
+mod unchosen;
 mod user_events;
 
 pub use history::{EventInterpretation, Interaction, LikeEvent, ProductLookup, UserHistoryView};

@@ -4,9 +4,10 @@ use crate::popularity_counts::StoreHash;
 use docent_placement::hash::fingerprint;
 use docent_placement::list_nonce;
 use docent_types::event_record::EventRecord;
-use docent_types::experiment::{AttributionRules, DEFAULT_REFUND_TYPES};
+use docent_types::experiment::{AttributionRules, DEFAULT_REFUND_TYPES, ORDER_ID_KEY};
 use docent_types::order_line::{CANCELLATION_TYPE, RETURN_TYPE, UNKNOWN_PRODUCT_ID};
-use docent_types::schema::{EventType, FeedbackKind, Schema, defaults};
+use docent_types::schema::orders::find_time_zone;
+use docent_types::schema::{EventType, FeedbackKind, Schema};
 use docent_types::store_row::STORE_CODE;
 
 /// What an event does to an order. Events with the same time take effect in this order.
@@ -33,7 +34,8 @@ pub(crate) enum OrderTypes<'a> {
 impl OrderTypes<'_> {
     /// Returns `None` for an event that has nothing to do with an order. A purchase with a negative value is a return.
     pub(crate) fn role(self, event: &EventRecord<'_>, schema: &Schema) -> Option<OrderRole> {
-        if matches!(self, OrderTypes::Preference) && event.item_id == UNKNOWN_PRODUCT_ID {
+        let is_for_order = event.order().is_some_and(|line| line.marks.is_for_order);
+        if matches!(self, OrderTypes::Preference) && event.item_id == UNKNOWN_PRODUCT_ID && !is_for_order {
             None
         } else if self.is_purchase(event.event_type, schema) {
             let is_negative = event.value.is_some_and(|value| value < 0.0);
@@ -50,7 +52,7 @@ impl OrderTypes<'_> {
     fn is_purchase(self, event_type: &str, schema: &Schema) -> bool {
         match self {
             OrderTypes::Revenue | OrderTypes::Preference => schema.is_purchase(event_type),
-            OrderTypes::Experiment(rules) => rules.purchase_types.iter().any(|name| name == event_type),
+            OrderTypes::Experiment(rules) => schema.is_purchase_among(&rules.purchase_types, event_type),
         }
     }
 
@@ -77,6 +79,8 @@ pub(crate) struct ClassifiedEvent<'a> {
     /// Positive for a like, negative for a dislike, and otherwise 0.
     pub(crate) signal: f32,
     pub(crate) order_role: Option<OrderRole>,
+    /// The earliest and the latest time at which it may have happened. An order may have a date or a local time.
+    pub(crate) span_ms: (i64, i64),
     /// The declaration that applies to the event; `None` if it is no feedback and hides nothing.
     declared: Option<&'a EventType>,
 }
@@ -90,7 +94,12 @@ impl<'a> ClassifiedEvent<'a> {
         let event_type = if is_negative_purchase { RETURN_TYPE } else { record.event_type };
         let declared = schema.feedback_type(event_type).filter(|_| record.item_id != UNKNOWN_PRODUCT_ID);
         let signal = declared.map_or(0.0, |declared| declared.signal(record.value));
-        ClassifiedEvent { record, event_type, signal, order_role, declared }
+        let marks =
+            record.order().map(|line| &line.marks).filter(|marks| marks.is_date || marks.offset_minutes.is_some());
+        let span_ms = marks.map_or((record.timestamp_ms, record.timestamp_ms), |marks| {
+            marks.span_ms(record.timestamp_ms, schema.time_zone().and_then(|name| find_time_zone(name).ok()).as_ref())
+        });
+        ClassifiedEvent { record, event_type, signal, order_role, span_ms, declared }
     }
 
     pub(crate) fn is_like(&self) -> bool {
@@ -99,8 +108,8 @@ impl<'a> ClassifiedEvent<'a> {
 
     /// Returns true if the user has judged the item without liking it. Taking back an order or a like is no judgement:
     /// it happens most to the items that are wanted most.
-    pub(crate) fn is_bad_rating(&self) -> bool {
-        let is_dislike = self.signal < 0.0 && !defaults::revokes_like(self.event_type);
+    pub(crate) fn is_bad_rating(&self, schema: &Schema) -> bool {
+        let is_dislike = self.signal < 0.0 && !schema.is_removal(self.event_type);
         let is_neutral = self.declared.is_some_and(|declared| declared.is_neutral_rating(self.record.value));
         self.order_role.is_none() && (is_dislike || is_neutral)
     }
@@ -137,9 +146,10 @@ impl<'a> ClassifiedEvent<'a> {
         (!self.record.is_from_browser()).then(|| StoreHash::new(code))
     }
 
-    /// Returns a hash of the session id, which is 0 only if there is none.
+    /// Returns a hash of the session id, or else of a purchase's order. It is 0 only if there is neither.
     pub(crate) fn session(&self) -> u32 {
-        self.record.session_id.map_or(0, |id| (fingerprint(id) as u32).max(1))
+        let order_id = || self.record.context_value(ORDER_ID_KEY).filter(|_| self.is_purchase());
+        self.record.session_id.or_else(order_id).map_or(0, |id| (fingerprint(id) as u32).max(1))
     }
 
     /// Returns the time until which the event hides its item, or `None` if it does not at `now_ms`.

@@ -3,8 +3,10 @@
 //! A user counts once for each item, at the time of their newest signal, so the sum over any window that ends now is a
 //! number of distinct users. The counts are computed from the events and never stored. They are signed integers, so
 //! the same types describe a change of counts, and a sum depends neither on the order nor on the sharding.
+//! An id that many people share counts once for each order.
 
 mod segment;
+mod shared_id;
 mod stores;
 mod user_signals;
 
@@ -336,7 +338,7 @@ pub fn sum_by_item(mut entries: ItemCounts<'_>) -> ItemCounts<'_> {
 }
 
 /// One user's feedback for one item.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UserItemSignal {
     /// `None` if all events are neutral.
     pub feedback: Option<TimedFeedback>,
@@ -355,7 +357,7 @@ pub struct GoalSignal {
 
 /// Whether a user's newest signal for an item is a like or a dislike, which wins a tie. Times are in milliseconds since
 /// the Unix epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimedFeedback {
     Like { first_ms: i64, newest_ms: i64, organic_ms: Option<i64> },
     Dislike { newest_ms: i64 },

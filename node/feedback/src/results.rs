@@ -15,8 +15,8 @@ pub use table::{ResultTable, add_stored_results};
 use crate::activity::{ActivityEvent, UserActivity};
 use crate::attribution::AttributionWindow;
 use crate::meaning::OrderTypes;
-use crate::orders::OrderEvent;
 use crate::sales::{SalesEvent, UserSales};
+use crate::unchosen::OrderIdentity;
 use docent_placement::hash::fingerprint;
 use docent_shard::events::{Scanned, scan_with_events};
 use docent_shard::layout::key::{self, RecordKind};
@@ -24,7 +24,6 @@ use docent_shard::layout::record::check_stored_id;
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::command::{EventSelector, UserCommand};
-use docent_types::currency::CurrencyCode;
 use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::packed_impressions::packed_record_id;
 use docent_types::results::{OriginId, REVENUE_SCALE, ResultCounts, ResultKey, UserContribution, day_of};
@@ -54,7 +53,6 @@ struct DependentEvent {
     event: SalesEvent,
     item_id: ItemId,
     origin: Option<OriginId>,
-    currency: Option<CurrencyCode>,
     /// Whether the event is among those whose contribution is wanted.
     is_selected: bool,
 }
@@ -98,22 +96,6 @@ impl DependentEvents {
             table.add_table(count_sales(&self.events));
             self.events.retain(|event| !event.is_selected);
             table.subtract_table(count_sales(&self.events));
-        }
-    }
-}
-
-/// What the purchases of one order have in common.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum OrderIdentity {
-    Named { name: u64, store: Option<u64> },
-    Time(i64),
-}
-
-impl OrderIdentity {
-    fn of(purchase: &OrderEvent) -> OrderIdentity {
-        match purchase.order.name() {
-            Some(name) => OrderIdentity::Named { name, store: purchase.order.store },
-            None => OrderIdentity::Time(purchase.timestamp_ms),
         }
     }
 }
@@ -191,6 +173,7 @@ impl ResultCounter<'_> {
                 contributions.extend(self.contribution_to_keep(view, user_id, &|_| true)?);
                 // No history may be too long to be erased. An expiry takes smaller steps instead.
                 limit_counts(&mut contributions, MAX_KEPT_COUNTS);
+                self.split_off_orders(view, &mut contributions)?;
             }
             UserCommand::ExpireEvents { events, .. } => {
                 for (user_id, event_ids) in events {
@@ -210,6 +193,22 @@ impl ResultCounter<'_> {
             return Ok(command);
         }
         Ok(UserCommand::KeepResults { slot: Slot(slots.first), contributions, command: Box::new(command) })
+    }
+
+    /// Moves the totals of an erased user's newest orders into contributions of their own, which stay correctable.
+    fn split_off_orders(&self, view: &dyn StateView, contributions: &mut Vec<UserContribution>) -> Result<()> {
+        let Some(user_id) = contributions.first().map(|whole| whole.user_id.clone()) else { return Ok(()) };
+        for event_ids in self.shard.newest_orders(view, &user_id)? {
+            let Some(mut order) = self.contribution_to_keep(view, &user_id, &|id| event_ids.contains(id))? else {
+                continue;
+            };
+            order.counts.retain(|(key, counts)| {
+                let rest = contributions[0].counts.iter_mut().find(|(other, _)| key.item_id.is_none() && other == key);
+                rest.map(|(_, rest)| rest.accumulate(counts.negated())).is_some()
+            });
+            contributions.push(order);
+        }
+        Ok(())
     }
 
     fn contribution_to_keep(
@@ -234,7 +233,7 @@ impl ResultCounter<'_> {
             is_selected
         };
         self.count_contribution(view, user_id, &mut select, &mut table)?;
-        let counts: Vec<_> = table.into_counts().filter(|(key, _)| key.origin != OriginId::CURRENCY).collect();
+        let counts: Vec<_> = table.into_counts().collect();
         if counts.is_empty() {
             return Ok(None);
         }
@@ -305,15 +304,14 @@ impl ResultCounter<'_> {
             ResultRole::Dependent(role) => {
                 let item_id = check_stored_id(ItemId::new(item_id))?;
                 let product = fingerprint((self.product_id)(item_id.clone()).as_str());
-                let event = SalesEvent { timestamp_ms, product, list: role.list, order_event: role.order_event };
-                user.events.push(DependentEvent {
-                    sequence,
-                    event,
-                    item_id,
-                    origin: role.origin,
-                    currency: role.currency,
-                    is_selected,
-                });
+                let event = SalesEvent {
+                    timestamp_ms,
+                    log_index: sequence.log_index,
+                    product,
+                    list: role.list,
+                    order_event: role.order_event,
+                };
+                user.events.push(DependentEvent { sequence, event, item_id, origin: role.origin, is_selected });
             }
             ResultRole::Impression(origin) => {
                 let key = ImpressionKey::new(list, item_id, *origin);
@@ -351,10 +349,6 @@ fn count_sales(events: &[DependentEvent]) -> ResultTable {
         if sale.purchase.value.is_none() && sale.revenue == 0.0 {
             keys.push(total_key(timestamp_ms, OriginId::UNPRICED));
         }
-        if let Some(currency) = events[sale.index].currency {
-            let item_id = ItemId::new(currency.as_str()).ok();
-            keys.push(ResultKey { item_id, ..total_key(timestamp_ms, OriginId::CURRENCY) });
-        }
         if let Some(click) = sale.click {
             keys.extend(click_keys(&events[click], timestamp_ms));
         }
@@ -362,6 +356,7 @@ fn count_sales(events: &[DependentEvent]) -> ResultTable {
         for key in keys {
             let is_new_order = counted_orders.insert((key.clone(), OrderIdentity::of(&sale.purchase)));
             let orders = i64::from(is_new_order);
+            let key = ResultKey { currency: sale.purchase.currency, ..key };
             table.add(key, ResultCounts { orders, purchases: 1, revenue, ..ResultCounts::default() });
         }
     }
@@ -389,12 +384,12 @@ fn limit_counts(contributions: &mut [UserContribution], limit: usize) {
 }
 
 fn total_key(timestamp_ms: i64, origin: OriginId) -> ResultKey {
-    ResultKey { day: day_of(timestamp_ms), origin, item_id: None }
+    ResultKey::total(day_of(timestamp_ms), origin)
 }
 
 /// Returns the keys under which something counts that happened to an item of a list.
 fn list_keys(timestamp_ms: i64, origin: OriginId, item_id: &ItemId) -> [ResultKey; 3] {
-    let item_key = ResultKey { day: day_of(timestamp_ms), origin, item_id: Some(item_id.clone()) };
+    let item_key = ResultKey { item_id: Some(item_id.clone()), ..total_key(timestamp_ms, origin) };
     [total_key(timestamp_ms, OriginId::ALL_LISTS), total_key(timestamp_ms, origin), item_key]
 }
 

@@ -1,13 +1,16 @@
 //! Turns one user's events into their clicks, sales and revenue, for experiments and for the results.
 
-use crate::attribution::{AttributableEvent, AttributionWindow, attribute};
+use crate::attribution::{AttributableEvent, AttributionWindow, attribute_spans};
 use crate::meaning::OrderRole;
 use crate::orders::{OrderEvent, UserOrders};
+use docent_types::currency::Money;
 
 /// A click, a purchase or a refund.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SalesEvent {
     pub(crate) timestamp_ms: i64,
+    /// Says when the event came to its present user.
+    pub(crate) log_index: u64,
     /// The fingerprint of the event's item or, if that is a variant, of its product.
     pub(crate) product: u64,
     /// See [`AttributableEvent::list`].
@@ -33,6 +36,13 @@ pub(crate) struct NetSale {
     pub(crate) click: Option<usize>,
 }
 
+impl NetSale {
+    /// Returns the revenue with its currency.
+    pub(crate) fn paid(&self) -> Money {
+        Money { amount: self.revenue, currency: self.purchase.currency }
+    }
+}
+
 /// What one user's events amount to.
 #[derive(Default)]
 pub(crate) struct UserSales {
@@ -48,17 +58,18 @@ impl UserSales {
         let mut orders = UserOrders::default();
         let mut attributable = Vec::with_capacity(events.len());
         for (index, event) in events.iter().enumerate() {
-            let SalesEvent { timestamp_ms, product, list, order_event } = *event;
+            let SalesEvent { timestamp_ms, product, list, order_event, .. } = *event;
             orders.add(index, order_event);
             let is_purchase = event.as_purchase().is_some();
             if is_purchase || order_event.is_none() {
+                let timestamp_ms = order_event.map_or(timestamp_ms, |purchase| purchase.span_ms.1);
                 attributable.push(AttributableEvent { index, product, timestamp_ms, is_purchase, list });
             }
         }
 
         let mut user = UserSales::default();
         let mut credited_clicks = vec![None; events.len()];
-        for credit in attribute(attributable, window) {
+        for credit in attribute_spans(attributable, window, &|index| Some(events[index].order_event?.span_ms.0)) {
             credited_clicks[credit.event] = Some(credit.click);
             if credit.is_first_click {
                 user.clicks.push(credit.event);
@@ -112,6 +123,7 @@ mod tests {
             let event = ClassifiedEvent::new(record, &schema, OrderTypes::Revenue);
             events.push(SalesEvent {
                 timestamp_ms: record.timestamp_ms,
+                log_index: 1,
                 product: fingerprint(record.item_id.split('/').next().unwrap()),
                 list: event.clicked_list(),
                 order_event: OrderEvent::new(&event, &Default::default()),

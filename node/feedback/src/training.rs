@@ -236,7 +236,7 @@ impl TrainingUserBuilder {
 
     fn add(&mut self, record: &EventRecord<'_>, schema: &Schema) {
         let event = ClassifiedEvent::new(record, schema, OrderTypes::Preference);
-        if event.is_bad_rating() && !record.is_from_browser() {
+        if event.is_bad_rating(schema) && !record.is_from_browser() {
             self.bad_ratings.push((record.item_id.to_owned(), record.timestamp_ms));
         }
         if event.signal == 0.0 && event.order_role.is_none() {
@@ -322,6 +322,7 @@ impl TrainingUserBuilder {
         if events.is_empty() {
             return Ok(None);
         }
+        separate_simultaneous_orders(events);
         events.sort_by_key(|event| event.fields.item);
         let depth = history_depth(events, depth_evidence);
         let is_customer = events.iter().any(|like| like.fields.is_purchase && !like.fields.is_from_browser);
@@ -373,6 +374,24 @@ impl TrainingUserBuilder {
             depth,
             is_customer,
         }))
+    }
+}
+
+/// Puts a millisecond between orders with the same time, such as a till's receipts that have only a date. Simultaneous
+/// events would be one visit, and so count as bought together.
+fn separate_simultaneous_orders(likes: &mut [TrainingEvent]) {
+    let order_of = |like: &TrainingEvent| {
+        let session = like.fields.details.session;
+        (like.fields.is_purchase && session != 0).then_some((like.timestamp_ms, session))
+    };
+    let mut orders = Vec::from_iter(likes.iter().filter_map(order_of));
+    orders.sort_unstable();
+    orders.dedup();
+    for like in likes {
+        if let Some(order) = order_of(like) {
+            let first_of_time = orders.partition_point(|(timestamp_ms, _)| *timestamp_ms < order.0);
+            like.timestamp_ms += orders[first_of_time..].partition_point(|other| *other < order) as i64;
+        }
     }
 }
 

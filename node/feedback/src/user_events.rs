@@ -1,8 +1,10 @@
-//! Collects one user's events, and corrects each one's signal by the others: by refunds, and by the user's usual values.
+//! Collects one user's events, and corrects each one's signal by the others: by refunds, by removals, and by the
+//! user's usual values.
 
 use crate::activity::{ActivityEvent, UserActivity};
 use crate::meaning::{ClassifiedEvent, OrderTypes};
 use crate::orders::{OrderEvent, UserOrders};
+use crate::removals::{ListEvent, RemovalRules};
 use docent_shard::users::early_refunds::EarlyRefunds;
 use docent_shard::{StateView, UserShard};
 use docent_types::schema::Schema;
@@ -68,8 +70,12 @@ pub(crate) struct UserEvent<T> {
     pub(crate) timestamp_ms: i64,
     /// Positive for a like, negative for a dislike, and otherwise 0.
     pub(crate) signal: f32,
-    /// True for one of the [void events](crate::orders::RefundEffects::void_events), which hide nothing.
+    /// True for one of the [void events](crate::orders::RefundEffects::void_events), and for what a removal has
+    /// voided. They hide nothing.
     pub(crate) is_void: bool,
+    /// See [`RemovalRules::type_number`]. It is `None` for an event that is no feedback.
+    pub(crate) type_number: Option<usize>,
+    pub(crate) is_purchase: bool,
     pub(crate) fields: T,
 }
 
@@ -98,6 +104,8 @@ pub(crate) struct UserEvents<T> {
     early_refunds: EarlyRefunds,
     orders: UserOrders,
     strengths: LikeStrengths,
+    removal_rules: RemovalRules,
+    has_removals: bool,
 }
 
 impl<T> UserEvents<T> {
@@ -108,6 +116,8 @@ impl<T> UserEvents<T> {
             early_refunds: EarlyRefunds::default(),
             orders: UserOrders::default(),
             strengths: LikeStrengths::default(),
+            removal_rules: RemovalRules::default(),
+            has_removals: false,
         }
     }
 
@@ -117,6 +127,7 @@ impl<T> UserEvents<T> {
         self.events.clear();
         self.early_refunds = early_refunds;
         self.orders.clear();
+        self.has_removals = false;
         self.strengths = LikeStrengths::default();
     }
 
@@ -125,6 +136,7 @@ impl<T> UserEvents<T> {
         self.orders.add(index, OrderEvent::new(event, &self.early_refunds));
         self.strengths.add(index, event.record.event_type, event.record.value, schema);
         self.add_signal(event.record.item_id, event.record.timestamp_ms, event.signal, fields);
+        self.set_last_type(event.event_type, event.is_purchase(), schema);
     }
 
     /// Adds an event of an activity, which has already applied the early refunds.
@@ -133,20 +145,38 @@ impl<T> UserEvents<T> {
         self.orders.add(index, event.order_event());
         self.strengths.add(index, activity.event_type(event), event.value, schema);
         self.add_signal(activity.item_id(event), event.timestamp_ms, event.signal, fields);
+        self.set_last_type(activity.event_type(event), event.is_purchase(), schema);
+    }
+
+    fn set_last_type(&mut self, event_type: &str, is_purchase: bool, schema: &Schema) {
+        if let Some(event) = self.events.last_mut().filter(|event| event.signal != 0.0) {
+            event.type_number = Some(self.removal_rules.type_number(event_type, schema));
+            event.is_purchase = is_purchase;
+            self.has_removals |= self.removal_rules.is_removal(event.type_number);
+        }
     }
 
     /// Adds an event of which only the signal is known.
     pub(crate) fn add_signal(&mut self, item_id: &str, timestamp_ms: i64, signal: f32, fields: T) {
         let item_id_range = self.item_ids.push(item_id);
-        self.events.push(UserEvent { item_id_range, timestamp_ms, signal, is_void: false, fields });
+        self.events.push(UserEvent {
+            item_id_range,
+            timestamp_ms,
+            signal,
+            is_void: false,
+            type_number: None,
+            is_purchase: false,
+            fields,
+        });
     }
 
+    /// Returns true if [`Self::correct_signals`] depends on which items are variants of one product.
     pub(crate) fn has_refunds(&self) -> bool {
-        self.orders.has_refunds()
+        self.has_removals || self.orders.has_refunds()
     }
 
     /// Corrects the signals, once all events are added. `product_of` returns a number that the variants of a product
-    /// share, and is called only for a user with refunds.
+    /// share, and is called only for a user with refunds or removals.
     pub(crate) fn correct_signals(&mut self, product_of: &dyn Fn(&str) -> u64) {
         let refunds = self.orders.match_refunds(&|index| product_of(self.item_ids.of(&self.events[index])));
         for (index, factor) in std::mem::take(&mut self.strengths).into_factors(&refunds.void_events) {
@@ -156,12 +186,33 @@ impl<T> UserEvents<T> {
             self.events[index].signal = 0.0;
             self.events[index].is_void = true;
         }
+        if self.has_removals {
+            self.apply_removals(product_of);
+        }
         if refunds.returned_products.is_empty() {
             return;
         }
         for like in self.events.iter_mut().filter(|event| event.signal > 0.0) {
             if refunds.returned_products.contains(&product_of(self.item_ids.of(like))) {
                 like.signal = 0.0;
+            }
+        }
+    }
+
+    fn apply_removals(&mut self, product_of: &dyn Fn(&str) -> u64) {
+        let events = Vec::from_iter(self.events.iter().map(|event| ListEvent {
+            item_id: self.item_ids.of(event),
+            timestamp_ms: event.timestamp_ms,
+            type_number: event.type_number,
+            is_like: event.signal > 0.0,
+            is_purchase: event.is_purchase,
+        }));
+        for index in self.removal_rules.void_events(&events, &|index| product_of(events[index].item_id)) {
+            self.events[index].is_void = true;
+        }
+        for event in &mut self.events {
+            if event.is_void || self.removal_rules.is_removal(event.type_number) {
+                event.signal = 0.0;
             }
         }
     }

@@ -7,6 +7,7 @@
 //! | `events`, `warnings` | ingestion of events, and warnings about those that carry no signal |
 //! | `users`, `items` | the records of users and items |
 //! | `order_directory` | finds and records which users have had an order |
+//! | `sale_reports` | tells the coordinators whether checkouts and purchases arrive |
 //! | `products` | finds the variants for which a product's id stands |
 //! | `merge` | merges of visitors into accounts, and writes under aliases |
 //! | `export`, `snapshot` | streams of whole shards, and consistent snapshots of all user shards |
@@ -36,6 +37,7 @@ pub mod purges;
 pub mod recommendation_store;
 pub mod repeated_ids;
 pub mod retention;
+mod sale_reports;
 pub mod snapshot;
 pub mod users;
 pub mod verify;

@@ -7,7 +7,7 @@ use crate::sql_names::quote_text;
 use docent_proto::v1::Event;
 use docent_types::order_line::RETURN_TYPE;
 use docent_types::schema::{FeedbackKind, Schema};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// With fewer likes, nearly all may be taken back by chance.
 const MIN_JUDGED_LIKES: u64 = 20;
@@ -25,6 +25,8 @@ pub(crate) struct TypeColumn {
 #[derive(Default)]
 struct PairHistory<'a> {
     first_like: Option<&'a str>,
+    /// The types of all likes.
+    like_types: BTreeSet<&'a str>,
     /// The type of a dislike that no like has followed.
     last_dislike: Option<&'a str>,
 }
@@ -86,7 +88,10 @@ fn read_histories<'a>(events: &[&'a Event], schema: &Schema) -> Vec<PairHistory<
         let may_be_loan = has_returns && !schema.types.contains_key(name);
         if may_be_loan || schema.signal(name, event.value) > 0.0 {
             history.first_like = history.first_like.or(Some(name));
+            history.like_types.insert(name);
             history.last_dislike = None;
+        } else if schema.is_removal(name) && history.like_types.iter().any(|like| !schema.undoes(name, like)) {
+            continue;
         } else if schema.feedback_type(name).is_some_and(|declared| declared.meaning == FeedbackKind::Negative) {
             history.last_dislike = Some(name);
         }

@@ -37,7 +37,11 @@ pub(crate) fn signals<'a>(
     let counted = events.iter().enumerate().rev().filter(move |(index, _)| !void_events.contains(index));
     counted.zip(0_i64..).map(move |((_, event), seconds_ago)| BasketSignal {
         event,
-        weight: event.event_type.as_ref().map_or(1.0, |name| schema.signal(name, event.value)),
+        weight: match &event.event_type {
+            None => 1.0,
+            Some(name) if schema.is_removal(name) => 0.0,
+            Some(name) => schema.signal(name, event.value),
+        },
         timestamp_ms: event.timestamp_ms.unwrap_or(now_ms - 1_000 * seconds_ago),
     })
 }
@@ -69,7 +73,35 @@ fn find_void_events(events: &[BasketEvent], schema: &Schema) -> BTreeSet<usize> 
             }
         }
     }
+    void_removed_events(events, schema, &mut void_events);
     void_events
+}
+
+/// Adds the additions that a removal has undone, and the removals of items that were bought or are liked again.
+fn void_removed_events(events: &[BasketEvent], schema: &Schema, void_events: &mut BTreeSet<usize>) {
+    let mut removals = Vec::new();
+    for (index, event) in events.iter().enumerate() {
+        removals.extend(event.event_type.as_deref().filter(|name| schema.is_removal(name)).map(|name| (index, name)));
+    }
+    for (removal, removal_type) in removals {
+        for (index, other) in events.iter().enumerate() {
+            let Some(name) = other.event_type.as_deref().filter(|_| other.item_id == events[removal].item_id) else {
+                continue;
+            };
+            let is_later = match other.timestamp_ms.zip(events[removal].timestamp_ms) {
+                Some((other_ms, removed_ms)) => other_ms > removed_ms,
+                None => index > removal,
+            };
+            if void_events.contains(&index) || schema.signal(name, other.value) <= 0.0 {
+                continue;
+            }
+            if is_later || schema.is_purchase(name) {
+                void_events.insert(removal);
+            } else if schema.undoes(removal_type, name) {
+                void_events.insert(index);
+            }
+        }
+    }
 }
 
 /// Returns the items that a basket excludes from its response: those without an event type and, unless `include_seen`
@@ -121,6 +153,19 @@ mod tests {
         assert!(!is_hidden(&["purchase", "cancel"]));
         assert!(is_hidden(&["purchase", "purchase", "cancel"]));
         assert!(is_hidden(&["purchase", "return"]));
+    }
+
+    #[test]
+    fn a_removal_leaves_the_purchase_of_the_request() {
+        let events = ["add_to_cart", "purchase", "remove_from_cart"].map(|name| BasketEvent {
+            item_id: ItemId::new("lamp").unwrap(),
+            event_type: Some(name.to_owned()),
+            value: None,
+            timestamp_ms: None,
+        });
+        let schema = Schema::default();
+        let left = Vec::from_iter(signals(&events, &schema, 0).map(|signal| signal.event.event_type.as_deref()));
+        assert_eq!(left, [Some("purchase")]);
     }
 
     #[test]

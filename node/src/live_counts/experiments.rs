@@ -13,11 +13,13 @@ use docent_serving::products::ProductDirectories;
 use docent_shard::users::enrollments::scan_enrollments;
 use docent_types::collection::CollectionState;
 use docent_types::command::UserCommand;
+use docent_types::experiment::currencies::ExperimentCurrencies;
 use docent_types::experiment::results::ExperimentCounts;
 use docent_types::experiment::traffic::TrafficSample;
 use docent_types::experiment::{CountRequest, ExperimentId};
 use docent_types::metadata::ClusterMetadata;
 use docent_types::schema::Schema;
+use docent_types::upgrade::Feature;
 use docent_types::{CollectionId, ItemId, Keyspace, Result, codec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,6 +54,7 @@ struct CachedExperimentCounts {
     /// The state of the shard and of the schema that was counted.
     log_index: u64,
     schema_revision: u64,
+    has_currencies: bool,
     /// Whether the experiment had ended when it was counted.
     has_ended: bool,
     /// The monotonic time at which all counts so far are paid for.
@@ -64,12 +67,21 @@ pub(crate) struct ExperimentCounter<'a> {
     product_directories: &'a ProductDirectories,
     clock: Arc<dyn Clock>,
     threads: BlockingExecutor,
+    /// Whether counts may name their currencies.
+    has_currencies: bool,
 }
 
 impl<'a> ExperimentCounter<'a> {
     pub(crate) fn new(collection: &'a LocalCollection, clock: Arc<dyn Clock>, threads: BlockingExecutor) -> Self {
         let schema = collection.state().schema.clone();
-        ExperimentCounter { schema, product_directories: &collection.product_directories, clock, threads }
+        let has_currencies = collection.view().cluster.supports(Feature::RevenueByCurrency);
+        ExperimentCounter {
+            schema,
+            product_directories: &collection.product_directories,
+            clock,
+            threads,
+            has_currencies,
+        }
     }
 
     /// Returns a sample of a shard's recent traffic. Its size is limited, so it needs neither a budget nor a cache.
@@ -80,13 +92,18 @@ impl<'a> ExperimentCounter<'a> {
         request: CountRequest,
         deadline: Deadline,
     ) -> Result<TrafficSample> {
-        let ExperimentCounter { schema, product_directories, clock, threads } = self;
+        let ExperimentCounter { schema, product_directories, clock, threads, has_currencies } = self;
         let product_id = product_lookup(&schema, product_directories, deadline).await?;
         let counted_at_ms = clock.now_ms();
         let slots = replica.slots;
         read_blocking_at_leader(replica, threads, deadline, move |view| {
             let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &product_id };
-            sample_traffic(&users.machine, view, slots, context)
+            let mut sample = sample_traffic(&users.machine, view, slots, context)?;
+            if !has_currencies {
+                sample.backend.currencies = ExperimentCurrencies::default();
+                sample.with_browsers.currencies = ExperimentCurrencies::default();
+            }
+            Ok(sample)
         })
         .await
     }
@@ -100,7 +117,7 @@ impl<'a> ExperimentCounter<'a> {
         request: CountRequest,
         deadline: Deadline,
     ) -> Result<ExperimentCounts> {
-        let ExperimentCounter { schema, product_directories, clock, threads, .. } = self;
+        let ExperimentCounter { schema, product_directories, clock, threads, has_currencies } = self;
         ensure_not_restoring(replica)?;
         let slot = users.services.get::<ExperimentCountCache>().0.lock().entry(request.id).or_default().clone();
         let lock = async { Ok(slot.lock_owned().await) };
@@ -109,7 +126,9 @@ impl<'a> ExperimentCounter<'a> {
         let counted_at_ms = clock.now_ms();
         let (view, log_index) = replica.read_at_leader(deadline, |_| replica.view()).await?;
         if let Some(cached) = cached.as_mut() {
-            if (cached.log_index, cached.schema_revision) == (log_index, schema.revision) {
+            if (cached.log_index, cached.schema_revision, cached.has_currencies)
+                == (log_index, schema.revision, has_currencies)
+            {
                 cached.counts.counted_at_ms = counted_at_ms;
                 return Ok(cached.counts.clone());
             }
@@ -125,7 +144,10 @@ impl<'a> ExperimentCounter<'a> {
         let count_and_cache = move || {
             let started_at = clock.monotonic();
             let context = CountContext { request: &request, schema: &schema, counted_at_ms, product_id: &product_id };
-            let counts = count_experiment(&users.machine, &*view, slots, context)?;
+            let mut counts = count_experiment(&users.machine, &*view, slots, context)?;
+            if !has_currencies {
+                counts.currencies = ExperimentCurrencies::default();
+            }
 
             let cost = clock.monotonic().saturating_sub(started_at) * COUNT_COST_FACTOR;
             let paid_until = cached.as_ref().map_or(started_at, |cached| cached.paid_until.max(started_at)) + cost;
@@ -133,6 +155,7 @@ impl<'a> ExperimentCounter<'a> {
                 counts: counts.clone(),
                 log_index,
                 schema_revision: schema.revision,
+                has_currencies,
                 has_ended: request.has_ended,
                 paid_until,
             });

@@ -18,8 +18,10 @@ use docent_serving::shard_popularity::{BYTES_PER_CHANGED_USER, ShardPopularity};
 use docent_shard::{ApplyEffects, UserShard};
 use docent_store::ShardView;
 use docent_types::command::UserCommand;
+use docent_types::legacy::mixed_results::{mix_kept_results, mix_reported_results};
 use docent_types::results::{ResultsQuery, ShardResults};
 use docent_types::schema::Schema;
+use docent_types::upgrade::Feature;
 use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange, UserId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -176,7 +178,11 @@ impl LiveResults {
             drop(guard);
             results.outdated_since_ms = (baseline.applied_index < required_index).then_some(baseline.taken_at_ms);
             // A newer view could have the stored contribution of an event that the table still counts.
-            add_stored_results(&baseline.view, slots, &query, results)
+            let mut results = add_stored_results(&baseline.view, slots, &query, results)?;
+            if !baseline.rules.has_currencies {
+                mix_reported_results(&mut results);
+            }
+            Ok(results)
         };
         threads.run_blocking(read).await.map_err(internal_error)?
     }
@@ -198,6 +204,8 @@ pub(crate) struct ResultRules {
     schema: Arc<Schema>,
     /// `None` without variants, and until this node has read them. Neither results nor erasures wait for item shards.
     directory: Option<Arc<ProductDirectory>>,
+    /// Whether counts may be sent and stored by currency.
+    has_currencies: bool,
 }
 
 impl ResultRules {
@@ -205,7 +213,8 @@ impl ResultRules {
         let schema = collection.state().schema.clone();
         let attribute = schema.product_attribute.as_deref();
         let directory = attribute.and_then(|attribute| collection.product_directories.get(attribute).ok());
-        ResultRules { machine: users.machine, schema, directory }
+        let has_currencies = collection.view().cluster.supports(Feature::RevenueByCurrency);
+        ResultRules { machine: users.machine, schema, directory, has_currencies }
     }
 
     /// Returns the form in which a leader proposes an erasure or an expiry, so that the results outlive the events.
@@ -218,7 +227,13 @@ impl ResultRules {
     ) -> Result<UserCommand> {
         let slots = replica.slots;
         let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
-        let wrap = move || self.with_counter(|counter| counter.keep_results(&*view, slots, command));
+        let wrap = move || {
+            let mut command = self.with_counter(|counter| counter.keep_results(&*view, slots, command))?;
+            if !self.has_currencies {
+                mix_kept_results(&mut command);
+            }
+            Ok(command)
+        };
         threads.run_blocking(wrap).await.map_err(internal_error)?
     }
 
@@ -246,7 +261,9 @@ impl ResultsBaseline {
     fn is_outdated_by(&self, rules: &ResultRules, now: Duration) -> bool {
         let old_schema = &self.rules.schema;
         let has_other_types = old_schema.revision != rules.schema.revision
-            && (old_schema.types != rules.schema.types || old_schema.purchase_types() != rules.schema.purchase_types());
+            && (old_schema.types != rules.schema.types
+                || old_schema.checkout_is_sale != rules.schema.checkout_is_sale
+                || old_schema.purchase_types() != rules.schema.purchase_types());
         has_other_types
             || self.rules.directory.is_some() != rules.directory.is_some()
             || (now >= self.recount_paid_until && self.rules.products_digest() != rules.products_digest())

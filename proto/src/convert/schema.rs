@@ -8,6 +8,8 @@ use docent_types::schema::spec::{AttributeTypeSpec, EventTypeSpec, HidePolicySpe
 use docent_types::schema::{FeedbackKind, Schema};
 use docent_types::{Error, Result};
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::str::FromStr;
 
 const FEEDBACK_KINDS: [FeedbackKind; 4] =
     [FeedbackKind::Positive, FeedbackKind::Negative, FeedbackKind::Neutral, FeedbackKind::Impression];
@@ -31,6 +33,12 @@ impl From<SchemaSpec> for v1::Schema {
             daily_training: spec.daily_training,
             automatic_expiry: spec.automatic_expiry,
             guest_ids: spec.guest_ids,
+            currency: spec.currency,
+            exchange_rates: spec.exchange_rates,
+            checkout_is_sale: spec.checkout_is_sale,
+            time_zone: spec.time_zone,
+            order_statuses: spec.order_statuses.into_iter().map(|(key, meaning)| (key, meaning.to_string())).collect(),
+            order_amounts: spec.order_amounts.into_iter().map(|(key, meaning)| (key, meaning.to_string())).collect(),
             collector: spec.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         }
     }
@@ -80,6 +88,7 @@ impl From<EventTypeSpec> for v1::EventType {
             hides: spec.hides.map(|hides| hides.0.to_string()).unwrap_or_default(),
             counts_as_popular: spec.counts_as_popular,
             keep_days: spec.keep_days,
+            undoes: spec.undoes,
             measure: spec.measure.map(|measure| measure.name().to_owned()),
         }
     }
@@ -117,9 +126,23 @@ impl TryFrom<v1::Schema> for SchemaSpec {
             daily_training: schema.daily_training,
             automatic_expiry: schema.automatic_expiry,
             guest_ids: schema.guest_ids,
+            currency: schema.currency,
+            exchange_rates: schema.exchange_rates,
+            checkout_is_sale: schema.checkout_is_sale,
+            time_zone: schema.time_zone,
+            order_statuses: parse_meanings("order_statuses", schema.order_statuses)?,
+            order_amounts: parse_meanings("order_amounts", schema.order_amounts)?,
             collector: schema.collector.into_iter().map(|(name, mapping)| (name, mapping.into())).collect(),
         })
     }
+}
+
+fn parse_meanings<T: FromStr<Err: Display>>(
+    field: &str,
+    names: BTreeMap<String, String>,
+) -> Result<BTreeMap<String, T>> {
+    let parse = |name: String| name.parse().map_err(|error: T::Err| Error::invalid(field, error.to_string()));
+    names.into_iter().map(|(key, name)| Ok((key, parse(name)?))).collect()
 }
 
 /// Parses the declared types of attributes. An error names `field` and the attribute.
@@ -166,6 +189,7 @@ impl TryFrom<v1::EventType> for EventTypeSpec {
             hides,
             counts_as_popular: event_type.counts_as_popular,
             keep_days: event_type.keep_days,
+            undoes: event_type.undoes,
             measure,
         })
     }

@@ -6,6 +6,7 @@ use docent_types::api_key::{ApiKey, ApiKeyId};
 use docent_types::arrivals::ConnectorUpdate;
 use docent_types::backup::BackupReport;
 use docent_types::backup::serving::ServingRecord;
+use docent_types::checkout::SaleReport;
 use docent_types::codec::{FieldSince34, FieldSince35, FieldSince36};
 use docent_types::collection::{CollectionChange, StoredBytes};
 use docent_types::experiment::ExperimentChange;
@@ -142,6 +143,11 @@ pub enum CoordinatorRequest {
     ActivateIfLive {
         version: u64,
         if_live: u64,
+    },
+    /// Records that checkouts or purchases have arrived. The sender checks that the cluster has format 36.
+    ReportSales {
+        import: Option<u32>,
+        report: SaleReport,
     },
 }
 

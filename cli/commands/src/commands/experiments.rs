@@ -243,7 +243,11 @@ fn print_experiment(experiment: &v1::Experiment) {
         None => format!("experiment {name} is running since {}", output::format_time(experiment.started_ms)),
     });
     let header = ["arm", "share", "serves", "users", "clicks", "purchases", "attributed revenue", "total revenue"];
-    output::print_multiline_table(&header, &["share", "users"], experiment.arms.iter().map(arm_row));
+    let rows = experiment.arms.iter().map(|arm| arm_row(arm, experiment.is_revenue_comparable));
+    output::print_multiline_table(&header, &["share", "users"], rows);
+    if let Some(currency) = &experiment.currency {
+        output::print_line(format!("revenue in {currency}"));
+    }
     if let Some(counted_at_ms) = experiment.counted_at_ms {
         let time = output::format_time(counted_at_ms);
         output::print_line(format!(
@@ -260,7 +264,7 @@ fn print_experiment(experiment: &v1::Experiment) {
     experiment.warnings.iter().for_each(output::print_note);
 }
 
-fn arm_row(arm: &v1::ExperimentArm) -> Vec<String> {
+fn arm_row(arm: &v1::ExperimentArm, is_revenue_comparable: bool) -> Vec<String> {
     let mut serves = match (arm.version, &arm.schedule) {
         (Some(version), _) => format!("version {version}"),
         (None, Some(schedule)) => format!("schedule {schedule}"),
@@ -275,6 +279,17 @@ fn arm_row(arm: &v1::ExperimentArm) -> Vec<String> {
         let figures = metric.clone().unwrap_or_default();
         let comparison = figures.comparison.map(format_comparison).unwrap_or_default();
         row.push(format!("{:.3}{comparison}", figures.per_user));
+    }
+    if !is_revenue_comparable && !arm.by_currency.is_empty() {
+        let per_user = |amount: fn(&v1::ArmRevenue) -> f64| {
+            let lines = arm.by_currency.iter().map(|paid| {
+                let currency = paid.currency.as_deref().unwrap_or("unstated");
+                format!("{:.3} {currency}", amount(paid) / arm.users.max(1) as f64)
+            });
+            Vec::from_iter(lines).join("\n")
+        };
+        row.truncate(row.len() - 2);
+        row.extend([per_user(|paid| paid.revenue), per_user(|paid| paid.total_revenue)]);
     }
     row
 }

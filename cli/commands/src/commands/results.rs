@@ -4,7 +4,7 @@ use crate::error::Result;
 use crate::global_flags::GlobalFlags;
 use crate::output::{self, format_count};
 use clap::Args;
-use docent_api::results::{ResultRow, ResultsReport};
+use docent_api::results::{CurrencyRevenue, ResultRow, ResultsReport};
 use docent_client::GrpcClient;
 use docent_proto::v1;
 use docent_types::results::MAX_RESULT_ROWS;
@@ -66,16 +66,37 @@ pub async fn run(flags: &GlobalFlags, args: ResultsArgs) -> Result<()> {
 }
 
 fn print_report(report: &ResultsReport) {
-    let currency = report.currency.as_ref().map(|code| format!(", revenue in {code}")).unwrap_or_default();
+    let is_by_currency = !report.unconverted_currencies.is_empty();
+    let mut currency = String::new();
+    if let Some(code) = report.currency.as_ref().filter(|_| !is_by_currency) {
+        currency = format!(", revenue in {code}");
+        if !report.converted_currencies.is_empty() {
+            currency += &format!(", with {} at the schema's rates", report.converted_currencies.join(", "));
+        }
+    }
     output::print_line(format!("{} to {} (UTC){currency}", report.first_day, report.last_day));
     let header = ["row", "lists", "impressions", "clicks", "orders", "revenue", "shop orders", "shop revenue"];
-    output::print_table(&header, &header[1..], report.rows.iter().chain([&report.total]).map(table_row));
+    let rows = report.rows.iter().chain([&report.total]).map(|row| table_row(row, is_by_currency));
+    if is_by_currency {
+        output::print_multiline_table(&header, &header[1..], rows);
+    } else {
+        output::print_table(&header, &header[1..], rows);
+    }
     for line in report.attribution.iter().flat_map(|sentence| output::wrap_text(sentence)) {
         output::print_line(line);
     }
 }
 
-fn table_row(row: &ResultRow) -> Vec<String> {
+fn table_row(row: &ResultRow, is_by_currency: bool) -> Vec<String> {
+    let mut amounts = [row.revenue, row.shop_revenue].map(|amount| format!("{amount:.2}"));
+    if is_by_currency {
+        let lines = |amount: fn(&CurrencyRevenue) -> f64| {
+            Vec::from_iter(row.by_currency.iter().map(|paid| format!("{:.2} {}", amount(paid), paid.label())))
+                .join("\n")
+        };
+        amounts = [lines(|paid| paid.revenue), lines(|paid| paid.shop_revenue)];
+    }
+    let [revenue, shop_revenue] = amounts;
     let list = row.list.as_ref().map(|list| if row.is_fallback { format!("{list} (fallback)") } else { list.clone() });
     let labels = [&row.day, &row.scenario, &list, &row.item_id];
     let labels: Vec<&str> = labels.into_iter().flatten().map(String::as_str).collect();
@@ -85,9 +106,9 @@ fn table_row(row: &ResultRow) -> Vec<String> {
         format_figure(row.impressions),
         format_figure(row.clicks),
         format_figure(row.orders),
-        format!("{:.2}", row.revenue),
+        revenue,
         format_figure(row.shop_orders),
-        format!("{:.2}", row.shop_revenue),
+        shop_revenue,
     ]
 }
 

@@ -1,15 +1,19 @@
 //! Removes the lines that a connector has stored and its source no longer has.
 //! See `cli/database/README.md#why-it-reconciles`.
 //!
-//! A line is an event that its next state replaces, such as that of an order line.
+//! A line is an event that its next state replaces, such as that of an order line or of a row with a key.
 
 use crate::error::Result;
 use crate::output::pluralize;
 use crate::page_stream::next_page;
+use docent_api::uploads::OrderQuestion;
 use docent_client::{ClusterClient, GrpcClient};
+use docent_ingest::orders::InferredAmounts;
+use docent_proto::convert::order::UNKNOWN_TIME;
 use docent_proto::v1;
 use docent_types::connector_mark::{ConnectorMark, MAX_REMOVED_LINES};
 use docent_types::legacy::reserved_keys::{REVISION_KEY, line_time_ms};
+use docent_types::order::Extent;
 use docent_types::{DAY_MS, ErrorKind};
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -24,6 +28,8 @@ const MIN_ARCHIVE_AGE_MS: i64 = 7 * DAY_MS;
 /// Marks the lines of one poll as the connector's, and remembers which they were.
 pub struct LineTracker {
     connector_id: u64,
+    /// How much of its orders the poll has.
+    pub(crate) extent: Extent,
     returned: Mutex<ReturnedLines>,
 }
 
@@ -34,29 +40,59 @@ pub struct ReturnedLines {
     oldest_ms: Option<i64>,
     /// The time of the newest event, whether or not it is a line.
     pub newest_ms: Option<i64>,
+    /// What must be answered. Orders with a doubtful status or amount were held back.
+    pub questions: Vec<OrderQuestion>,
+    pub inferred_amounts: InferredAmounts,
 }
 
 impl LineTracker {
-    pub fn new(connector_id: u64) -> LineTracker {
-        LineTracker { connector_id, returned: Mutex::default() }
+    /// Starts a poll with what earlier ones have shown about the columns of amounts.
+    pub fn new(connector_id: u64, extent: Extent, inferred_amounts: InferredAmounts) -> LineTracker {
+        LineTracker {
+            connector_id,
+            extent,
+            returned: Mutex::new(ReturnedLines { inferred_amounts, ..ReturnedLines::default() }),
+        }
     }
 
-    /// Records that the source has returned this event. If it is an order line, adds the connector's mark to it.
+    pub(crate) fn inferred_amounts(&self) -> InferredAmounts {
+        self.returned.lock().inferred_amounts.clone()
+    }
+
+    pub(crate) fn set_doubts(&self, questions: Vec<OrderQuestion>, inferred_amounts: InferredAmounts) {
+        let mut returned = self.returned.lock();
+        returned.questions = questions;
+        returned.inferred_amounts = inferred_amounts;
+    }
+
+    /// Records that the source has returned this order, and adds the connector's marks to it.
+    pub(crate) fn mark_order(&self, order: &mut v1::Order) {
+        let time_ms = order.time_ms.filter(|_| order.time_kind != UNKNOWN_TIME).unwrap_or(0);
+        let mut returned = self.returned.lock();
+        returned.newest_ms = returned.newest_ms.max(Some(time_ms));
+        order.connector_id = self.connector_id;
+        for line in &mut order.lines {
+            line.connector_key = returned.add_line(time_ms, &line.event_id);
+        }
+        for refund in &mut order.refunds {
+            refund.connector_key = returned.add_line(refund.time_ms.unwrap_or(time_ms), &refund.event_id);
+        }
+    }
+
+    /// Records that the source has returned this event. If it is a line, adds the connector's mark to it.
     pub fn mark(&self, mut event: v1::Event) -> v1::Event {
         let time_ms = line_time_ms(&event.context, event.timestamp_ms.unwrap_or(0));
         let mut returned = self.returned.lock();
         returned.newest_ms = returned.newest_ms.max(Some(time_ms));
-        if !event.context.contains_key(REVISION_KEY) {
+        let line_key = if event.context.contains_key(REVISION_KEY) {
+            returned.add_line(time_ms, &event.event_id)
+        } else if is_row_key(&event.event_id) {
+            // An order moves to its new owner by itself. Any other row leaves an event under its former user.
+            returned.add_line(time_ms, &format!("{} {}", event.event_id, event.user_id))
+        } else {
             return event;
-        }
-        // The time tells apart the lines of orders whose numbers repeat.
-        let line_key = stable_hash(&format!("{time_ms} {}", event.event_id));
+        };
         ConnectorMark { connector_id: self.connector_id, line_key }.write(&mut event.context);
-        returned.keys.insert(line_key);
-        // One row without a time must not extend the period back to 1970.
-        if time_ms > 0 {
-            returned.oldest_ms = Some(returned.oldest_ms.unwrap_or(time_ms).min(time_ms));
-        }
         event
     }
 
@@ -66,6 +102,18 @@ impl LineTracker {
 }
 
 impl ReturnedLines {
+    /// Adds a line, and returns its key.
+    fn add_line(&mut self, time_ms: i64, event_id: &str) -> u64 {
+        // The time tells apart the lines of orders whose numbers repeat.
+        let line_key = stable_hash(&format!("{time_ms} {event_id}"));
+        self.keys.insert(line_key);
+        // One row without a time must not extend the period back to 1970.
+        if time_ms > 0 {
+            self.oldest_ms = Some(self.oldest_ms.unwrap_or(time_ms).min(time_ms));
+        }
+        line_key
+    }
+
     /// Returns the keys of the stored lines that a complete read lacks, apart from those that seem to be archived.
     pub fn find_deleted(&self, mut stored: Vec<v1::ConnectorLine>, now_ms: i64) -> HashSet<u64> {
         if self.keys.is_empty() {
@@ -109,6 +157,12 @@ impl ReturnedLines {
         let max_count = MAX_UNCONFIRMED_LINES.max(self.keys.len() * MAX_UNCONFIRMED_PERCENT / 100);
         (deleted_count > max_count).then(|| format!("{missing}, which is unusually many"))
     }
+}
+
+/// Returns false for an id that was derived from the content of a row without a key, which is 16 hexadecimal digits.
+fn is_row_key(event_id: &str) -> bool {
+    let is_hash = event_id.len() == 16 && event_id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    !is_hash
 }
 
 /// Returns a hash that is the same in every process and release.

@@ -1,10 +1,12 @@
 //! The unit tests of `src/import/reconciliation.rs`.
 
 use docent_commands::import::reconciliation::LineTracker;
+use docent_ingest::orders::InferredAmounts;
 use docent_proto::v1::{ConnectorLine, Event};
 use docent_types::DAY_MS;
 use docent_types::connector_mark::ConnectorMark;
 use docent_types::legacy::reserved_keys::REVISION_KEY;
+use docent_types::order::Extent;
 
 fn track(tracker: &LineTracker, day: i64) -> ConnectorLine {
     let time_ms = day * DAY_MS;
@@ -15,8 +17,9 @@ fn track(tracker: &LineTracker, day: i64) -> ConnectorLine {
 
 /// Stores a line on each of 100 days, and returns the days whose lines a reconciliation would remove.
 fn deleted_days(is_returned: impl Fn(i64) -> bool) -> Vec<i64> {
-    let stored: Vec<ConnectorLine> = (1..=100).map(|day| track(&LineTracker::new(1), day)).collect();
-    let tracker = LineTracker::new(1);
+    let stored: Vec<ConnectorLine> =
+        (1..=100).map(|day| track(&LineTracker::new(1, Extent::Whole, InferredAmounts::default()), day)).collect();
+    let tracker = LineTracker::new(1, Extent::Whole, InferredAmounts::default());
     for day in (1..=100).filter(|day| is_returned(*day)) {
         track(&tracker, day);
     }
@@ -34,7 +37,7 @@ fn deleted_lines_are_found_and_archived_ones_stay() {
 
 #[test]
 fn a_large_removal_or_an_incomplete_read_needs_confirmation() {
-    let tracker = LineTracker::new(1);
+    let tracker = LineTracker::new(1, Extent::Whole, InferredAmounts::default());
     for day in 1..=1_000 {
         track(&tracker, day);
     }
@@ -42,4 +45,23 @@ fn a_large_removal_or_an_incomplete_read_needs_confirmation() {
     for (deleted_count, rejected_count, expected) in [(20, 0, false), (21, 0, true), (1, 1, true), (0, 1, false)] {
         assert_eq!(returned.reason_to_confirm(deleted_count, rejected_count).is_some(), expected);
     }
+}
+
+#[test]
+fn a_keyed_row_is_removed_once_it_is_deleted_or_has_another_user() {
+    let read = |rows: &[(&str, &str)]| {
+        let tracker = LineTracker::new(1, Extent::Whole, InferredAmounts::default());
+        let mut lines = Vec::new();
+        for (key, user) in rows {
+            let row = Event { event_id: (*key).to_owned(), user_id: (*user).to_owned(), ..Event::default() };
+            lines.push(ConnectorLine {
+                key: ConnectorMark::read(&tracker.mark(row).context).unwrap().line_key,
+                time_ms: 0,
+            });
+        }
+        (lines, tracker.finish())
+    };
+    let (stored, _) = read(&[("1", "ann"), ("2", "ann"), ("3", "ann")]);
+    let (_, returned) = read(&[("1", "ann"), ("2", "bob")]);
+    assert_eq!(returned.find_deleted(stored.clone(), DAY_MS), [stored[1].key, stored[2].key].into());
 }

@@ -1,8 +1,9 @@
 //! The counts of an experiment, and what follows from them: comparisons, the verdict, the guardrail and the history.
 
+use super::currencies::ExperimentCurrencies;
 use super::outliers::UserTotal;
 use super::{CONTROL_ARM, EarlierOutcome, ExperimentMetric, ExperimentState};
-use crate::codec::FieldSince34;
+use crate::codec::{FieldSince34, FieldSince36};
 use crate::statistics::{ArmSize, Interval, MeanComparison, MetricSums, SampleRatioCheck, UserObservation, Verdict};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::ops::AddAssign;
@@ -116,12 +117,15 @@ pub struct ExperimentCounts {
     /// The largest totals of single users. [`ExperimentCounts::cap_outliers`] removes them, so they are never stored.
     #[serde(with = "FieldSince34::<4>")]
     pub(super) largest_totals: Vec<UserTotal>,
+    #[serde(with = "FieldSince36::<5>")]
+    pub currencies: ExperimentCurrencies,
 }
 
 impl ExperimentCounts {
     /// Creates counts that have only the sums of the arms.
     pub fn new(counted_at_ms: i64, arms: Vec<ArmCounts>) -> ExperimentCounts {
-        ExperimentCounts { counted_at_ms, arms, untrusted_event_count: 0, largest_totals: Vec::new() }
+        let currencies = ExperimentCurrencies::default();
+        ExperimentCounts { counted_at_ms, arms, untrusted_event_count: 0, largest_totals: Vec::new(), currencies }
     }
 
     /// Returns true if `stored` is so far ahead of these counts that a wrong clock must have dated it. If these are
@@ -151,6 +155,20 @@ impl ExperimentCounts {
         for total in shard.largest_totals {
             self.keep_if_among_largest(total);
         }
+        self.currencies.add_shard(shard.currencies);
+        self.drop_incomparable_revenue();
+    }
+
+    /// Removes the sums of revenue if they add up currencies, so that no verdict, guardrail or plan rests on them.
+    pub fn drop_incomparable_revenue(&mut self) {
+        if self.currencies.is_comparable() {
+            return;
+        }
+        for arm in &mut self.arms {
+            arm.revenue = arm.revenue.without_values();
+            arm.total_revenue = arm.total_revenue.without_values();
+        }
+        self.largest_totals.retain(|total| !total.metric.is_revenue());
     }
 }
 

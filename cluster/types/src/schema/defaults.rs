@@ -83,6 +83,14 @@ const RATING_TYPES: [&str; 2] = [RATING, "review"];
 /// The like threshold if no scale is declared. It suits ratings of up to five stars.
 const DEFAULT_LIKES_FROM: f32 = 3.5;
 
+/// What the default type `checkout` means in a shop that sends it before the sale.
+pub(super) static OPENED_CHECKOUT: EventType = EventType::new(FeedbackKind::Positive, HidePolicy::Never);
+
+/// Returns the default type of a purchase.
+pub(super) fn purchase() -> EventType {
+    EventType::new(FeedbackKind::Positive, HidePolicy::Days(PURCHASE_HIDE_DAYS))
+}
+
 /// Returns the type of a rating without a declared scale.
 pub fn rating() -> EventType {
     EventType {
@@ -97,8 +105,13 @@ pub(crate) fn states_preference(name: &str) -> bool {
     name != INTERACTION && (LIKE_TYPES.contains(&name) || CART_TYPES.contains(&name) || RATING_TYPES.contains(&name))
 }
 
+/// Returns true for the name of a default type that speaks against its item or takes back an order.
+pub(super) fn is_dislike(name: &str) -> bool {
+    NEGATIVE_TYPES.contains(&name)
+}
+
 /// Returns true for the name of a default type that only undoes a like, such as `unfollow` or `remove_from_cart`.
-pub fn revokes_like(name: &str) -> bool {
+pub(super) fn revokes_like(name: &str) -> bool {
     REVOKING_TYPES.contains(&name)
 }
 
@@ -108,7 +121,7 @@ pub(super) fn types() -> BTreeMap<String, EventType> {
         (&CART_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Never)),
         (&ENGAGEMENT_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Never)),
         (&LIKE_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Always)),
-        (&PURCHASE_TYPES, EventType::new(FeedbackKind::Positive, HidePolicy::Days(PURCHASE_HIDE_DAYS))),
+        (&PURCHASE_TYPES, purchase()),
         (&NEGATIVE_TYPES, EventType::new(FeedbackKind::Negative, HidePolicy::Always)),
         (&REVOKING_TYPES, EventType::new(FeedbackKind::Negative, HidePolicy::Always)),
         (&IMPRESSION_TYPES, EventType::new(FeedbackKind::Impression, HidePolicy::Never)),

@@ -25,6 +25,10 @@ impl Schema {
             is_daily_training_off: _,
             has_automatic_expiry: _,
             guest_ids,
+            currency: _,
+            exchange_rates: _,
+            checkout_is_sale: _,
+            orders: _,
         } = new;
 
         if *anonymity_threshold != self.anonymity_threshold {

@@ -4,6 +4,7 @@ use super::attribute::AttributeType;
 use super::collector::CollectorMappings;
 use super::feature::{FeatureSpec, WindowFeature};
 use super::measure::ValueMeasure;
+use super::orders::{AmountMeaning, OrderSettings, StatusMeaning};
 use super::recommendation_store::RecommendationStoreSettings;
 use super::{
     AttributeSchema, AttributeTypes, EventType, FeedbackKind, HidePolicy, MAX_HIDE_DAYS, RatingScale, Schema,
@@ -60,6 +61,21 @@ pub struct SchemaSpec {
     /// for the guest of the order or session, and nobody can be merged with them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guest_ids: Vec<String>,
+    /// The currency in which revenue is reported, such as `EUR`. Amounts that state none are taken to be in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub currency: Option<String>,
+    /// What one unit of each other currency is worth in `currency`, by its code. The rates apply to all past sales.
+    /// Revenue in a currency without a rate is reported separately.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub exchange_rates: BTreeMap<String, f64>,
+    /// Whether an event of the type `checkout` is a sale. Unless it is set, it becomes false once other purchases
+    /// arrive as well. A change that leaves it out keeps it as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkout_is_sale: Option<bool>,
+    /// The zone of the times in orders that state none, such as `Europe/Berlin`. A change with neither this nor a
+    /// `revision` keeps it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_zone: Option<String>,
     /// The declaration of each event type, by its name.
     pub types: BTreeMap<String, EventTypeSpec>,
     /// Types of item attributes: text, tags, number, time, flag, place, user or vector N.
@@ -78,6 +94,13 @@ pub struct SchemaSpec {
     /// in no reason. With `false`, it is an ordinary item even if training finds that it accompanies orders.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ancillary_items: BTreeMap<String, bool>,
+    /// What the shop's statuses of orders mean: `sale`, `unpaid`, `cancelled` or `returned`; at most 200.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub order_statuses: BTreeMap<String, StatusMeaning>,
+    /// What columns of order lines hold: `price`, `line_total`, `line_paid`, `line_discount`, `discount_percent`,
+    /// `order_discount`, `order_paid`, `order_total`, `shipping`, `tax`, `refund` or `ignore`; at most 200.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub order_amounts: BTreeMap<String, AmountMeaning>,
     /// The recommendation store; off when left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recommendations: Option<RecommendationStoreSettings>,
@@ -138,6 +161,9 @@ pub struct EventTypeSpec {
     /// What the values measure, if they are to set the strength of a like: `amount` or `share`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measure: Option<ValueMeasure>,
+    /// For a removal, the positive types that it undoes. By default the names tell.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub undoes: Vec<String>,
 }
 
 /// [`HidePolicy`] as a text: `never`, `always`, `90 days`. A bare number is days.
@@ -218,6 +244,12 @@ impl From<&Schema> for SchemaSpec {
             daily_training: schema.is_daily_training_off.then_some(false),
             automatic_expiry: schema.has_automatic_expiry.then_some(true),
             guest_ids: schema.guest_ids.clone(),
+            currency: schema.currency.clone(),
+            exchange_rates: schema.exchange_rates.clone(),
+            checkout_is_sale: schema.checkout_is_sale,
+            time_zone: schema.time_zone().map(str::to_owned),
+            order_statuses: schema.orders.as_ref().map(|orders| orders.statuses.clone()).unwrap_or_default(),
+            order_amounts: schema.orders.as_ref().map(|orders| orders.amounts.clone()).unwrap_or_default(),
             collector: schema.collector.clone(),
         }
     }
@@ -236,6 +268,7 @@ impl From<&EventType> for EventTypeSpec {
             counts_as_popular: (!has_default_popularity).then_some(event_type.counts_as_popular),
             keep_days: event_type.keep_days,
             measure: event_type.measure,
+            undoes: event_type.undoes.clone(),
         }
     }
 }
@@ -269,6 +302,7 @@ impl From<EventTypeSpec> for EventType {
             counts_as_popular: spec.counts_as_popular.unwrap_or(defaults.counts_as_popular),
             keep_days: spec.keep_days,
             measure: spec.measure,
+            undoes: spec.undoes,
             ..defaults
         }
     }
@@ -279,6 +313,11 @@ impl SchemaSpec {
     /// expiry must neither start deletions in an upgraded collection nor end them in a new one.
     pub fn into_replacement_of(mut self, old: &Schema) -> Result<Schema> {
         self.automatic_expiry.get_or_insert(old.has_automatic_expiry);
+        // A file from before an import named the zone must not move the stored orders. A revision shows that it is newer.
+        if self.time_zone.is_none() && self.revision.is_none() {
+            self.time_zone = old.time_zone().map(str::to_owned);
+        }
+        self.checkout_is_sale = self.checkout_is_sale.or(old.checkout_is_sale);
         self.into_schema()
     }
 
@@ -298,6 +337,8 @@ impl SchemaSpec {
                 WindowFeature::try_from(spec).map_err(|error| error.with_field_prefix(&format!("features.{name}")))?;
             features.insert(name, feature);
         }
+        let orders =
+            OrderSettings { time_zone: self.time_zone, statuses: self.order_statuses, amounts: self.order_amounts };
         let schema = Schema {
             revision: self.revision.unwrap_or(0),
             types,
@@ -314,6 +355,10 @@ impl SchemaSpec {
             is_daily_training_off: self.daily_training == Some(false),
             has_automatic_expiry: self.automatic_expiry == Some(true),
             guest_ids: self.guest_ids,
+            currency: self.currency,
+            exchange_rates: self.exchange_rates,
+            checkout_is_sale: self.checkout_is_sale,
+            orders: (orders != OrderSettings::default()).then_some(orders),
             collector: self.collector,
         };
         schema.validate()?;

@@ -81,6 +81,12 @@ impl MetricSums {
         *self += MetricSums { excess: u64::try_from(original.sum - capped.sum).unwrap_or_default(), ..capped };
     }
 
+    /// Returns the sums of as many users who did nothing.
+    #[must_use]
+    pub fn without_values(self) -> MetricSums {
+        MetricSums { user_count: self.user_count, ..MetricSums::default() }
+    }
+
     /// Returns the part of the total that lies above the caps of its users.
     pub fn excess(&self) -> f64 {
         self.excess as f64 / UNITS_PER_ONE

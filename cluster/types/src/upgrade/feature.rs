@@ -34,6 +34,20 @@ pub enum Feature {
     EventBlocks,
     /// A shard reads a user without counting their events.
     UserProfileReads,
+    /// Results and the counts of experiments keep currencies apart.
+    RevenueByCurrency,
+    /// A merge keeps the visitor's enrollment beside that of the account.
+    MergedEnrollments,
+    /// Gateways report whether checkouts and purchases arrive.
+    SaleReports,
+    /// Items, users, event ids, filters and vectors may be larger.
+    HigherLimits,
+    /// Orders are written as typed readings, and their copies are settled in the shard.
+    TypedOrders,
+    /// An import's entry has its changes to the schema and the types of its events.
+    ImportDeclarations,
+    /// An upload's cursor has the formats of its columns.
+    UploadColumnFormats,
 }
 
 impl Feature {
@@ -53,6 +67,13 @@ impl Feature {
             | Feature::ItemImportSlots
             | Feature::EventBlocks
             | Feature::UserProfileReads
+            | Feature::HigherLimits
+            | Feature::TypedOrders
+            | Feature::ImportDeclarations
+            | Feature::UploadColumnFormats
+            | Feature::RevenueByCurrency
+            | Feature::MergedEnrollments
+            | Feature::SaleReports
             | Feature::MachineNames => 36,
         }
     }

@@ -1,13 +1,18 @@
 //! Reads what each user contributes to the counts of likes and of exposure.
 
+use super::shared_id::{ReportedSale, is_shared_id};
 use super::{GoalSignal, TimedFeedback, UserItemSignal};
 use crate::activity::{ActivityEvent, UserActivity};
 use crate::attribution::{AttributableEvent, AttributionWindow, attribute};
 use crate::exposure::{ExposureEvent, GoalEvent, UserExposureCounts, UserTrust, window_start_ms};
 use crate::orders::{RefundEffects, UserOrders};
+use crate::removals::{ListEvent, RemovalRules};
 use crate::signals::{DepthEvidence, history_depth};
+use crate::unchosen::OrderIdentity;
 use docent_placement::hash::fingerprint;
+use docent_types::anonymity::NO_ANONYMITY_THRESHOLD;
 use docent_types::burst::HistoryDepth;
+use docent_types::currency::Money;
 use docent_types::goal::EventTypeRoles;
 use docent_types::order_line::UNKNOWN_PRODUCT_ID;
 use docent_types::recommendation_store::StoredRecommendation;
@@ -17,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// One user's signals.
 #[derive(Debug, Default)]
 pub struct UserSignals {
-    /// In ascending order of item number.
+    /// In ascending order. Only an id that many people share has several signals for an item.
     pub items: Vec<(u32, UserItemSignal)>,
     exposure_events: Vec<ExposureEvent>,
     goals: Vec<GoalEvent>,
@@ -42,7 +47,9 @@ impl UserSignals {
         for (index, event) in events.iter().enumerate() {
             orders.add(index, event.order_event());
         }
-        let refunds = orders.match_refunds(&|index| items[index].into());
+        let mut refunds = orders.match_refunds(&|index| items[index].into());
+        let removed = removed_events(activity, &events, &items, &refunds, schema);
+        refunds.void_events.extend(removed);
 
         let mut signals = UserSignals::default();
         let mut popularity_events = Vec::with_capacity(events.len());
@@ -55,6 +62,7 @@ impl UserSignals {
             if reaches_goal {
                 popularity.goal = Some(GoalSignal { time_ms: event.timestamp_ms, store: event.store });
             }
+            popularity.order = event.order_event().filter(|_| is_reported_sale).map(|sale| OrderIdentity::of(&sale));
             popularity_events.push(popularity.after_refunds(index, &refunds));
             if event.counts_for_rates {
                 signals.exposure_events.extend(event.as_exposure(item));
@@ -64,10 +72,21 @@ impl UserSignals {
             let is_goal = event.is_like() && type_roles.is_goal && type_roles.is_value_goal == goal_value.is_some();
             if is_goal && !refunds.void_events.contains(&index) {
                 let net_value = goal_value.and_then(|value| refunds.net_value(index, value.into()));
+                let currency = event.order_event().and_then(|sale| sale.currency);
+                let net_value = net_value.map(|amount| schema.convert(Money { amount, currency }).amount);
                 signals.goals.push(GoalEvent::new(item, event.timestamp_ms, net_value));
             }
         }
+        // A threshold promises that so many different people are behind a count.
+        let counts_orders = schema.anonymity_threshold == NO_ANONYMITY_THRESHOLD
+            && is_shared_id(popularity_events.iter().filter_map(PopularityEvent::as_sale));
+        if !counts_orders {
+            popularity_events.iter_mut().for_each(|event| event.order = None);
+        }
         visit_item_signals(&mut popularity_events, roles, &mut |item, signal| signals.items.push((item, signal)));
+        if counts_orders {
+            signals.items.sort_unstable();
+        }
         signals
     }
 
@@ -94,6 +113,31 @@ impl UserSignals {
         };
         UserExposureCounts::new(&self.exposure_events, self.goals, lists, trust, today, item_number)
     }
+}
+
+/// Returns the indexes of the removals among `events`, and of the additions that they have undone.
+fn removed_events(
+    activity: &UserActivity,
+    events: &[&ActivityEvent],
+    items: &[u32],
+    refunds: &RefundEffects,
+    schema: &Schema,
+) -> Vec<usize> {
+    if !events.iter().any(|event| event.signal < 0.0) || !activity.type_names().any(|name| schema.is_removal(name)) {
+        return Vec::new();
+    }
+    let mut rules = RemovalRules::default();
+    let type_numbers = Vec::from_iter(activity.type_names().map(|name| rules.type_number(name, schema)));
+    let events = Vec::from_iter(events.iter().enumerate().map(|(index, event)| ListEvent {
+        item_id: activity.item_id(event),
+        timestamp_ms: event.timestamp_ms,
+        type_number: Some(type_numbers[event.type_index]),
+        is_like: event.is_like() && !refunds.void_events.contains(&index),
+        is_purchase: event.is_purchase(),
+    }));
+    let mut removed = rules.void_events(&events, &|index| items[index].into());
+    removed.extend((0..events.len()).filter(|index| rules.is_removal(events[*index].type_number)));
+    removed
 }
 
 /// What the schema and the live version say about one event type.
@@ -133,6 +177,8 @@ struct PopularityEvent {
     /// See [`EventTypeRoles::makes_trends`].
     makes_trends: bool,
     goal: Option<GoalSignal>,
+    /// The order of a sale that counts by itself.
+    order: Option<OrderIdentity>,
 }
 
 impl PopularityEvent {
@@ -157,6 +203,7 @@ impl PopularityEvent {
             list: event.clicked_list(),
             makes_trends,
             goal: None,
+            order: None,
         }
     }
 
@@ -167,6 +214,11 @@ impl PopularityEvent {
             return PopularityEvent { is_like: None, is_feedback: false, ..self };
         }
         self
+    }
+
+    fn as_sale(&self) -> Option<ReportedSale> {
+        let order = self.order.filter(|_| self.is_like == Some(true))?;
+        Some(ReportedSale { order, item: self.item, timestamp_ms: self.timestamp_ms })
     }
 
     fn depth_evidence(&self) -> DepthEvidence {
@@ -186,13 +238,24 @@ fn visit_item_signals(
     let is_unnamed = roles.has_reported_orders && events.iter().all(|event| event.is_from_browser);
     let depth = if is_unnamed { HistoryDepth::Unnamed } else { history_depth(events, PopularityEvent::depth_evidence) };
     for item_events in events.chunk_by(|a, b| a.item == b.item) {
-        let mut signal = UserItemSignal { feedback: timed_feedback(item_events), depth, goal: None };
-        if matches!(signal.feedback, Some(TimedFeedback::Like { .. })) {
-            let likes = item_events.iter().filter(|event| event.is_like == Some(true));
-            signal.goal = likes.filter_map(|like| like.goal).max();
+        let mut sales = Vec::from_iter(item_events.iter().filter(|event| event.as_sale().is_some()).copied());
+        if sales.is_empty() {
+            visit(item_events[0].item, item_signal(item_events, depth));
         }
-        visit(item_events[0].item, signal);
+        sales.sort_by_key(|sale| sale.order);
+        for order_lines in sales.chunk_by(|a, b| a.order == b.order) {
+            visit(order_lines[0].item, item_signal(order_lines, depth));
+        }
     }
+}
+
+fn item_signal(events: &[PopularityEvent], depth: HistoryDepth) -> UserItemSignal {
+    let mut signal = UserItemSignal { feedback: timed_feedback(events), depth, goal: None };
+    if matches!(signal.feedback, Some(TimedFeedback::Like { .. })) {
+        let likes = events.iter().filter(|event| event.is_like == Some(true));
+        signal.goal = likes.filter_map(|like| like.goal).max();
+    }
+    signal
 }
 
 /// Returns the feedback in one user's events on one item.
@@ -268,6 +331,7 @@ mod tests {
                 is_purchase: false,
                 list: None,
                 goal: None,
+                order: None,
             });
         }
         let mut counts = PopularityCounts::default();
@@ -307,6 +371,7 @@ mod tests {
                     is_purchase,
                     list: None,
                     goal: None,
+                    order: None,
                 });
             let mut roles = EventTypeRoles::default();
             roles.has_reported_orders = has_reported_orders;

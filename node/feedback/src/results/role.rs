@@ -5,7 +5,6 @@ use crate::orders::OrderEvent;
 use docent_placement::OriginTag;
 use docent_shard::UserShard;
 use docent_shard::users::early_refunds::EarlyRefunds;
-use docent_types::currency::CurrencyCode;
 use docent_types::event_record::EventRecord;
 use docent_types::results::OriginId;
 use docent_types::schema::Schema;
@@ -30,7 +29,6 @@ pub(crate) struct DependentRole {
     /// The fingerprint of the list, if its origin is proven.
     pub(super) list: Option<u64>,
     pub(super) order_event: Option<OrderEvent>,
-    pub(super) currency: Option<CurrencyCode>,
 }
 
 impl ResultRole {
@@ -53,8 +51,7 @@ impl ResultRole {
             None if origin.is_none() => ResultRole::UncountedClick,
             order_event => {
                 let list = origin.and(event.clicked_list());
-                let currency = CurrencyCode::from_context(&record.context);
-                ResultRole::Dependent(Box::new(DependentRole { origin, list, order_event, currency }))
+                ResultRole::Dependent(Box::new(DependentRole { origin, list, order_event }))
             }
         }
     }

@@ -4,8 +4,8 @@ use docent_shard::StateView;
 use docent_shard::users::stored_results::scan_stored_results;
 use docent_types::results::{MAX_RESULT_ROWS, OriginId, ResultCounts, ResultKey, ResultsQuery, ShardResults};
 use docent_types::{Result, SlotRange};
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The most combinations of day, origin and item in one table, and the most rows that one read sums up.
 const MAX_ITEM_COUNTS: usize = 500_000;
@@ -20,7 +20,7 @@ pub struct ResultTable {
 
 impl ResultTable {
     pub(super) fn add(&mut self, key: ResultKey, counts: ResultCounts) {
-        if key.is_total() {
+        if key.item_id.is_none() {
             add_counts(&mut self.totals, key, counts);
         } else if key.day >= self.first_item_day {
             add_counts(&mut self.items, key, counts);
@@ -90,20 +90,29 @@ pub fn add_stored_results(
     results.origins.extend(origins);
 
     if results.items.len() > MAX_RESULT_ROWS as usize {
-        let mut rows = Vec::from_iter(std::mem::take(&mut results.items));
-        rows.sort_by_key(|(_, counts)| counts.rank());
-        results.items.extend(rows.into_iter().take(MAX_RESULT_ROWS as usize));
-        results.are_items_truncated = true;
+        keep_best_rows(&mut results);
     }
     Ok(results)
 }
 
+/// Keeps all counts of the best rows. A row ranks by its best currency, because the shard converts none.
+fn keep_best_rows(results: &mut ShardResults) {
+    let row_key = |key: &ResultKey| ResultKey { currency: None, ..key.clone() };
+    let mut ranked = Vec::from_iter(&results.items);
+    ranked.sort_by_key(|(_, counts)| counts.rank());
+    let mut best_rows = BTreeSet::new();
+    for (key, _) in ranked {
+        if best_rows.len() < MAX_RESULT_ROWS as usize {
+            best_rows.insert(row_key(key));
+        }
+    }
+    let count = results.items.len();
+    results.items.retain(|key, _| best_rows.contains(&row_key(key)));
+    results.are_items_truncated |= results.items.len() < count;
+}
+
 /// Adds a count from the query's period to the row in which it belongs, if any.
 fn add_to_results(results: &mut ShardResults, query: &ResultsQuery, key: &ResultKey, counts: ResultCounts) {
-    if key.origin == OriginId::CURRENCY {
-        add_counts(&mut results.totals, ResultKey { day: query.first_day, ..key.clone() }, counts);
-        return;
-    }
     if key.item_id.is_none() {
         add_counts(&mut results.totals, key.clone(), counts);
         return;
@@ -121,7 +130,7 @@ fn add_to_results(results: &mut ShardResults, query: &ResultsQuery, key: &Result
 }
 
 fn first_key(day: u32) -> ResultKey {
-    ResultKey { day, origin: OriginId(0), item_id: None }
+    ResultKey::total(day, OriginId(0))
 }
 
 fn add_counts(map: &mut BTreeMap<ResultKey, ResultCounts>, key: ResultKey, counts: ResultCounts) {

@@ -3,6 +3,7 @@
 use crate::context_features;
 use docent_types::context::{EncodedContext, EventDetails};
 use docent_types::event_record::EventRecord;
+use docent_types::experiment::ORDER_ID_KEY;
 use docent_types::schema::Schema;
 use std::collections::BTreeMap;
 
@@ -14,6 +15,8 @@ const MAX_COMPARED_CONTEXTS: usize = 16;
 pub(crate) struct EventDetailsEncoder {
     contexts: Vec<EncodedContext>,
     sessions: BTreeMap<String, u16>,
+    /// The first order that was seen in each session.
+    orders_by_session: BTreeMap<String, String>,
     previous_session_id: String,
     /// The number of the previous event's session, which is 0 at the start of a user.
     previous_session_number: u16,
@@ -32,13 +35,14 @@ impl EventDetailsEncoder {
             context_number: self.context_number(event),
             event_type: self.event_type_index(event.event_type, schema),
             is_recommended: false,
-            session: event.session_id.map_or(0, |id| self.session_number(id)),
+            session: self.session_or_order(event, schema).map_or(0, |id| self.session_number(id)),
         }
     }
 
     /// Returns the contexts of the current user, and starts the next user.
     pub(crate) fn finish_user(&mut self) -> Vec<EncodedContext> {
         self.sessions.clear();
+        self.orders_by_session.clear();
         self.previous_session_number = 0;
         // Draining allocates no more than the user needs, and keeps the buffer for the next one.
         self.contexts.drain(..).collect()
@@ -51,6 +55,14 @@ impl EventDetailsEncoder {
         let index = schema.types.keys().position(|declared| declared == name).unwrap_or_default() as u8;
         self.event_types.push((name.to_owned(), index));
         index
+    }
+
+    /// Items count as bought together if they share a session, so each further order of a session is one by itself.
+    fn session_or_order<'e>(&mut self, event: &'e EventRecord<'_>, schema: &Schema) -> Option<&'e str> {
+        let order_id = event.context_value(ORDER_ID_KEY).filter(|_| schema.is_purchase(event.event_type));
+        let Some((session_id, order_id)) = event.session_id.zip(order_id) else { return event.session_id.or(order_id) };
+        let first_order = self.orders_by_session.entry(session_id.to_owned()).or_insert_with(|| order_id.to_owned());
+        Some(if first_order == order_id { session_id } else { order_id })
     }
 
     fn session_number(&mut self, id: &str) -> u16 {

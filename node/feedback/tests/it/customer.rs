@@ -85,8 +85,7 @@ impl Customer {
     /// Enrolls a customer in the experiment, and stores their events in this order.
     pub(crate) fn new(events: impl IntoIterator<Item = Event>) -> Customer {
         let mut customer = Customer::default();
-        let enrollment =
-            Enrollment { experiment: EXPERIMENT, arm: 0, enrolled_ms: 0, earlier_outcome: Default::default() };
+        let enrollment = Enrollment { experiment: EXPERIMENT, arm: 0, enrolled_ms: 0, ..Default::default() };
         customer.apply(UserCommand::Enroll { user_id: user_id(0), enrollment });
         for event in events {
             customer.send(event);
@@ -243,7 +242,7 @@ impl Customer {
 
 #[derive(Debug, PartialEq)]
 pub(crate) struct TrainingLike {
-    product: &'static str,
+    pub(crate) product: &'static str,
     day: i64,
     pub(crate) is_purchase: bool,
     is_credited: bool,

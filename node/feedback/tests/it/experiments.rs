@@ -10,9 +10,9 @@ use docent_shard::InMemoryView;
 use docent_types::UserId;
 use docent_types::command::UserCommand;
 use docent_types::event::Event;
-use docent_types::experiment::results::ArmCounts;
+use docent_types::experiment::results::{ArmCounts, ExperimentCounts};
 use docent_types::experiment::{
-    AttributionRules, CountRequest, EarlierOutcome, Enrollment, ExperimentId, ExperimentMetric,
+    AttributionRules, CountRequest, EarlierOutcome, Enrollment, EnrollmentMerge, ExperimentId, ExperimentMetric,
 };
 use docent_types::merge::{MergeLink, MergeStep};
 use docent_types::schema::Schema;
@@ -41,12 +41,15 @@ fn apply(commands: &[UserCommand]) -> InMemoryView {
 }
 
 fn count(state: &InMemoryView) -> Vec<ArmCounts> {
+    count_with(state, &Schema::default()).arms
+}
+
+fn count_with(state: &InMemoryView, schema: &Schema) -> ExperimentCounts {
     let request = CountRequest { id: EXPERIMENT, arm_count: 2, attribution: rules(), has_ended: true };
-    let schema = Schema::default();
-    let context = CountContext { request: &request, schema: &schema, counted_at_ms: 0, product_id: &|id| id };
+    let context = CountContext { request: &request, schema, counted_at_ms: 0, product_id: &|id| id };
     let mut counts = count_experiment(&user_shard(), state, ALL_SLOTS, context).unwrap();
     counts.cap_outliers();
-    counts.arms
+    counts
 }
 
 /// One user, and what they have done so far.
@@ -63,8 +66,7 @@ impl Shopper {
     }
 
     fn into_commands(self, arm: usize) -> Vec<UserCommand> {
-        let enrollment =
-            Enrollment { experiment: EXPERIMENT, arm, enrolled_ms: START_MS, earlier_outcome: Default::default() };
+        let enrollment = Enrollment { experiment: EXPERIMENT, arm, enrolled_ms: START_MS, ..Default::default() };
         let mut commands = vec![UserCommand::Enroll { user_id: self.id, enrollment }];
         if !self.events.is_empty() {
             commands.push(UserCommand::Append { events: self.events, received_ms: START_MS + DAY_MS });
@@ -181,12 +183,70 @@ fn a_merged_account_keeps_its_arm_and_counts_from_the_earlier_enrollment() {
             experiment: EXPERIMENT,
             arm: NO_ROW,
             enrolled_ms: START_MS + offset_ms,
-            earlier_outcome: Default::default(),
+            ..Default::default()
         }];
         let step = MergeStep::AcceptVisitor { profile: profile.map(Box::new), enrollments, backdates_enrollments };
         commands.push(UserCommand::Merge { link, step });
         assert_eq!(count(&apply(&commands))[ROW].total_revenue.total(), expected);
     }
+}
+
+#[test]
+fn a_sale_stays_in_the_arm_that_was_randomised_whatever_is_merged_later() {
+    const MINUTE_MS: i64 = 60_000;
+    let list_id = ExperimentHasher::new(&hasher(), EXPERIMENT).mark(&"0".repeat(32));
+    let mut account = Shopper { id: user_id(0), events: Vec::new() };
+    account.add("purchase", 1, Some(1.0), START_MS + 2 * MINUTE_MS);
+    let mut commands = vec![UserCommand::Append { events: account.events.clone(), received_ms: START_MS }];
+    let enrollment = Enrollment { experiment: EXPERIMENT, arm: NO_ROW, enrolled_ms: START_MS, ..Default::default() };
+    commands.push(UserCommand::Enroll { user_id: user_id(0), enrollment });
+
+    let link = MergeLink { visitor: user_id(1), account: user_id(0), merge_id: 1 };
+    commands.push(UserCommand::Merge { link: link.clone(), step: MergeStep::Freeze });
+    let profile = user_shard().user(&apply(&commands), &link.visitor).unwrap().map(Box::new);
+    let merge = Some(EnrollmentMerge { merged_ms: START_MS + 5 * MINUTE_MS, log_index: 0 });
+    let enrollments = vec![Enrollment { arm: ROW, enrolled_ms: START_MS + MINUTE_MS, merge, ..enrollment }];
+    let step = MergeStep::AcceptVisitor { profile, enrollments, backdates_enrollments: true };
+    commands.push(UserCommand::Merge { link, step });
+
+    // What arrives later: an old order of the account, the visit, its checkout, the clicked item, and another visit.
+    account.add("purchase", 2, Some(2.0), START_MS + 1);
+    account.add("click", 3, None, START_MS + 3 * MINUTE_MS).recommendation_id = Some(list_id.as_str().into());
+    account.add("purchase", 4, Some(10.0), START_MS + 4 * MINUTE_MS);
+    account.add("purchase", 5, Some(20.0), START_MS + 6 * MINUTE_MS);
+    account.add("purchase", 3, Some(40.0), START_MS + 600 * MINUTE_MS);
+    account.add("purchase", 6, Some(4.0), START_MS + 600 * MINUTE_MS);
+    commands.push(UserCommand::Append { events: account.events.split_off(1), received_ms: START_MS + DAY_MS });
+
+    let mut state = InMemoryView::default();
+    for (log_index, command) in (1..).zip(commands) {
+        apply_users(&mut state, log_index, &[command], 1);
+    }
+    let totals =
+        |arm: &ArmCounts| (arm.user_count(), arm.clicks.total(), arm.revenue.total(), arm.total_revenue.total());
+    assert_eq!(Vec::from_iter(count(&state).iter().map(totals)), [(1, 0.0, 0.0, 7.0), (1, 1.0, 40.0, 70.0)]);
+}
+
+#[test]
+fn revenue_in_two_currencies_is_compared_only_by_a_rate() {
+    let mut commands = Vec::new();
+    for (arm, value, currency) in [(NO_ROW, 40.0, "EUR"), (ROW, 4_800.0, "JPY")] {
+        let mut shopper = Shopper { id: user_id(arm as u8), events: Vec::new() };
+        shopper.add("purchase", 1, Some(value), START_MS).context.insert("currency".into(), currency.into());
+        commands.extend(shopper.into_commands(arm));
+    }
+    let state = apply(&commands);
+    let totals = |counts: &ExperimentCounts| Vec::from_iter(counts.arms.iter().map(|arm| arm.total_revenue.total()));
+    let mixed = count_with(&state, &Schema::default());
+    assert!(!mixed.currencies.is_comparable());
+    assert_eq!(totals(&mixed), [0.0, 0.0]);
+    assert_eq!(Vec::from_iter(mixed.currencies.paid_in_arm(ROW).iter().map(|(_, paid)| paid.total)), [0, 4_800_000]);
+
+    let exchange_rates = [("JPY".to_owned(), 0.00625)].into();
+    let converted =
+        count_with(&state, &Schema { currency: Some("EUR".to_owned()), exchange_rates, ..Schema::default() });
+    assert!(converted.currencies.is_comparable());
+    assert_eq!(totals(&converted), [40.0, 30.0]);
 }
 
 /// Returns the outcome with which a user is enrolled at the start.
@@ -236,7 +296,8 @@ fn simulate_logins(seed: usize) -> InMemoryView {
         run(&mut state, UserCommand::Append { events: account.events.clone(), received_ms: START_MS });
         let first_id = if is_visitor { UserId::new(format!("visitor-{name}")).unwrap() } else { account.id.clone() };
         let earlier_outcome = outcome_at_start(&state, &first_id);
-        let enrollment = Enrollment { experiment: EXPERIMENT, arm, enrolled_ms: START_MS, earlier_outcome };
+        let enrollment =
+            Enrollment { experiment: EXPERIMENT, arm, enrolled_ms: START_MS, earlier_outcome, merge: None };
         run(&mut state, UserCommand::Enroll { user_id: first_id.clone(), enrollment });
 
         if logs_in {

@@ -3,9 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod agreement;
+mod choices;
 mod customer;
 mod experiments;
 mod future_events;
+mod orders;
 mod refunds;
 mod results;
 #[allow(dead_code, reason = "the tests of docent-shard use the rest")]

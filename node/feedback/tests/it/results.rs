@@ -9,13 +9,14 @@ use docent_shard::lifecycle::restore::read_backup_page;
 use docent_types::command::{RestoreChunk, UserCommand};
 use docent_types::event::Event;
 use docent_types::event_source::BrowserMark;
+use docent_types::legacy::mixed_results::mix_kept_results;
 use docent_types::results::{
     ListOrigin, OriginId, ResultCounts, ResultKey, ResultsQuery, ServedListBatch, ServedListCount, ShardResults,
 };
 use docent_types::retention::{EventRetention, ExpiryPass, ExpiryProgress};
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
-use docent_types::{DAY_MS, ItemId};
+use docent_types::{DAY_MS, ItemId, codec};
 
 fn origin(scenario: &str) -> ListOrigin {
     ListOrigin { scenario: Some(scenario.to_owned()), list: "similar".to_owned() }
@@ -46,7 +47,7 @@ fn read(state: &InMemoryView) -> ShardResults {
 
 fn total(state: &InMemoryView, origin: OriginId) -> [i64; 6] {
     let ResultCounts { lists, impressions, clicks, orders, purchases, revenue } =
-        read(state).totals[&ResultKey { day: 0, origin, item_id: None }];
+        read(state).totals[&ResultKey::total(0, origin)];
     [lists, impressions, clicks, orders, purchases, revenue]
 }
 
@@ -88,7 +89,7 @@ fn an_order_counts_once_for_each_row_and_once_in_total_net_of_refunds() {
     assert_eq!(total(&state, origin("cart").id()), [0, 0, 1, 1, 1, 6_000]);
     assert_eq!(total(&state, OriginId::ALL_LISTS), [0, 1, 2, 1, 2, 25_990]);
     assert_eq!(total(&state, OriginId::SHOP), [0, 0, 0, 1, 3, 125_990]);
-    let clicked_variant = ResultKey { day: 0, origin: origin("home").id(), item_id: Some(item_id(1)) };
+    let clicked_variant = ResultKey { item_id: Some(item_id(1)), ..ResultKey::total(0, origin("home").id()) };
     assert_eq!(read(&state).items[&clicked_variant].revenue, 19_990);
 }
 
@@ -170,6 +171,27 @@ fn neither_expiry_nor_erasure_changes_the_results_even_if_it_is_repeated() {
         assert_eq!(read(&state), expected, "step {step}");
     }
     assert_eq!(count_all(&state), ResultTable::default());
+}
+
+#[test]
+fn currencies_stay_apart_in_live_and_in_kept_counts() {
+    let mut events = history();
+    for (index, currency) in [(4, "EUR"), (5, "JPY"), (6, "¥")] {
+        events[index].context.insert("currency".into(), currency.into());
+    }
+    let mut state = state_with(events);
+    let expected = read(&state);
+    let shop = expected.totals.iter().filter(|(key, _)| key.origin == OriginId::SHOP);
+    let revenue = Vec::from_iter(shop.map(|(key, counts)| (key.currency.unwrap().to_string(), counts.revenue)));
+    assert_eq!(revenue, [("EUR".into(), 19_990), ("JPY".into(), 6_000), ("¥".into(), 100_000)]);
+
+    let erasure = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 100, max_valid_time_ms: None };
+    let command = with_counter(|counter| counter.keep_results(&state, ALL_SLOTS, erasure).unwrap());
+    let mut before_finalization = command.clone();
+    mix_kept_results(&mut before_finalization);
+    assert!(codec::format_of(&codec::encode(&before_finalization)) <= codec::MIN_PEER_FORMAT);
+    apply_users(&mut state, 2, &[command], 1);
+    assert_eq!(read(&state), expected);
 }
 
 #[test]

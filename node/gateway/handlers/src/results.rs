@@ -1,5 +1,8 @@
 //! Sums the results of all user shards into a report, and says what it lacks.
 
+mod currencies;
+
+use currencies::{CountsByCurrency, ReportCurrencies};
 use docent_api::operations::Operation;
 use docent_api::results::{MISSING_SHARD_WARNING, ResultRow, ResultsReport, ResultsRequest, ResultsWarning};
 use docent_api::text::{format_date, format_time, pluralize};
@@ -11,21 +14,21 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shar
 use docent_runtime::Deadline;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::collection::CollectionState;
+use docent_types::currency::CurrencyCode;
 use docent_types::experiment::DEFAULT_REFUND_TYPES;
 use docent_types::goal::ATTRIBUTION_WINDOW_MS;
+use docent_types::legacy::mixed_results::mixed_currency;
 use docent_types::results::{
     ListOrigin, OriginId, REVENUE_SCALE, ResultCounts, ResultKey, ResultsQuery, ShardResults, day_of, day_start_ms,
 };
 use docent_types::schema::Schema;
 use docent_types::{Error, Keyspace, Result, ShardId};
 use futures::future::BoxFuture;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a report waits for a shard. One attempt gets a third of it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(6);
-/// The most currencies whose amounts a warning lists.
-const MAX_NAMED_CURRENCIES: usize = 10;
 
 /// The operation that reports what lists have earned.
 #[derive(Clone, Copy)]
@@ -66,6 +69,18 @@ impl<'a> ResultsHandlers<'a> {
         self.gateway.admit(Operation::GetResults, work)
     }
 
+    /// Returns true if a list has been clicked in the default period. It needs no permission.
+    pub(crate) async fn has_recent_clicks(self) -> Result<bool> {
+        let query = ResultsRequest::default().to_query(self.gateway.clock().now_ms())?;
+        let deadline = Deadline::after(REPORT_TIMEOUT);
+        let collection = self.gateway.collection();
+        let mut builder = ReportBuilder::new(&query, &collection);
+        for outcome in retry_after_splits(|| self.read_shards(&query, deadline)).await? {
+            builder.add_shard(outcome);
+        }
+        Ok(ReportCurrencies::new(&collection.schema, &builder.shop).sum(&builder.total).clicks > 0)
+    }
+
     async fn read_shards(self, query: &ResultsQuery, deadline: Deadline) -> Result<Vec<ShardOutcome>> {
         let mut reads = Vec::new();
         for shard in self.gateway.metadata_view()?.shards(Keyspace::Users) {
@@ -90,12 +105,15 @@ struct ReportBuilder<'a> {
     query: &'a ResultsQuery,
     collection: &'a CollectionState,
     origins: BTreeMap<OriginId, ListOrigin>,
-    rows: BTreeMap<ResultKey, ResultCounts>,
-    total: ResultCounts,
+    /// The keys have no currency.
+    rows: BTreeMap<ResultKey, CountsByCurrency>,
+    total: CountsByCurrency,
+    shop: CountsByCurrency,
+    shop_by_day: BTreeMap<u32, CountsByCurrency>,
+    /// The counts without their revenue.
     by_origin: BTreeMap<OriginId, ResultCounts>,
-    shop_by_day: BTreeMap<u32, ResultCounts>,
-    /// The shop's revenue by currency, as far as purchases state one.
-    by_currency: BTreeMap<String, ResultCounts>,
+    /// The currencies that shards have not kept apart, because an upgrade is not finalized.
+    mixed_currencies: BTreeSet<CurrencyCode>,
     first_item_day: u32,
     are_items_truncated: bool,
     outdated_since_ms: Option<i64>,
@@ -111,10 +129,11 @@ impl<'a> ReportBuilder<'a> {
             collection,
             origins: scenarios.flat_map(ListOrigin::all_of).map(|origin| (origin.id(), origin)).collect(),
             rows: BTreeMap::new(),
-            total: ResultCounts::default(),
+            total: CountsByCurrency::default(),
+            shop: CountsByCurrency::default(),
             by_origin: BTreeMap::new(),
             shop_by_day: BTreeMap::new(),
-            by_currency: BTreeMap::new(),
+            mixed_currencies: BTreeSet::new(),
             first_item_day: 0,
             are_items_truncated: false,
             outdated_since_ms: None,
@@ -136,49 +155,52 @@ impl<'a> ReportBuilder<'a> {
         self.are_items_truncated |= results.are_items_truncated;
         self.outdated_since_ms = self.outdated_since_ms.into_iter().chain(results.outdated_since_ms).min();
         for (key, counts) in results.items {
-            self.rows.entry(key).or_default().accumulate(counts);
+            self.add_to_row(key, counts);
         }
         for (key, counts) in results.totals {
             self.add_total(&key, counts);
         }
     }
 
+    fn add_to_row(&mut self, mut key: ResultKey, counts: ResultCounts) {
+        let currency = key.currency.take();
+        self.rows.entry(key).or_default().add(currency, counts);
+    }
+
     fn add_total(&mut self, key: &ResultKey, counts: ResultCounts) {
         let query = self.query;
-        self.by_origin.entry(key.origin).or_default().accumulate(counts);
+        self.by_origin.entry(key.origin).or_default().accumulate(ResultCounts { revenue: 0, ..counts });
         if key.origin == OriginId::SHOP {
-            self.shop_by_day.entry(key.day).or_default().accumulate(counts);
+            self.shop.add(key.currency, counts);
+            self.shop_by_day.entry(key.day).or_default().add(key.currency, counts);
         }
-        if key.origin == OriginId::CURRENCY
-            && let Some(code) = &key.item_id
-        {
-            self.by_currency.entry(code.as_str().to_owned()).or_default().accumulate(counts);
-        }
+        self.mixed_currencies.extend(mixed_currency(key));
         let is_covered = query.covers(key.origin);
         let is_in_total = if query.origins.is_some() { is_covered } else { key.origin == OriginId::ALL_LISTS };
         if is_in_total {
-            self.total.accumulate(counts);
+            self.total.add(key.currency, counts);
         }
         let is_in_row = if query.by_origin { is_covered } else { is_in_total };
         if is_in_row && !query.by_item {
-            self.rows.entry(query.row_key(key)).or_default().accumulate(counts);
+            self.add_to_row(query.row_key(key), counts);
         }
     }
 
     fn finish(mut self, request: &ResultsRequest, schema: &Schema, now_ms: i64) -> ResultsReport {
         let query = self.query;
+        let currencies = ReportCurrencies::new(schema, &self.shop);
         // Advice about absent events would be wrong while a shard is missing.
         if self.warnings.is_empty() {
-            self.warn_about_events(request.scenario.as_deref());
+            self.warn_about_events(request.scenario.as_deref(), currencies.sum(&self.total));
         }
         self.warn_about_counts();
-        self.warn_about_currencies();
+        self.warn_about_currencies(&currencies);
 
         self.rows.retain(|_, counts| !counts.is_zero());
         if !query.by_origin && !query.by_item {
             // A chart needs every day, and the shop also sells on days without lists.
             for day in query.first_day..=query.last_day {
-                self.rows.entry(ResultKey { day, origin: OriginId::ALL_LISTS, item_id: None }).or_default();
+                self.rows.entry(ResultKey::total(day, OriginId::ALL_LISTS)).or_default();
             }
         }
         let mut rows = Vec::from_iter(std::mem::take(&mut self.rows));
@@ -188,17 +210,20 @@ impl<'a> ReportBuilder<'a> {
                 format!("these are the best {limit} of {} rows; raise limit or shorten the period", rows.len());
             self.warn("more_rows", message);
         }
-        rows.sort_by_key(|(_, counts)| counts.rank());
+        rows.sort_by_cached_key(|(_, counts)| currencies.sum(counts).rank());
         rows.truncate(limit);
         rows.sort_by_key(|(key, _)| key.day);
 
+        let only_mixed_currency = self.mixed_currencies.first().copied().filter(|_| self.mixed_currencies.len() == 1);
         ResultsReport {
             first_day: format_day(query.first_day),
             last_day: format_day(query.last_day),
             counted_at_ms: self.outdated_since_ms.unwrap_or(now_ms),
-            total: unlabelled_row(self.total, self.in_period(OriginId::SHOP)),
-            rows: rows.iter().map(|(key, counts)| self.labelled_row(key, *counts)).collect(),
-            currency: self.by_currency.keys().next().filter(|_| self.by_currency.len() == 1).cloned(),
+            total: unlabelled_row(&self.total, &self.shop, &currencies),
+            rows: rows.iter().map(|(key, counts)| self.labelled_row(key, counts, &currencies)).collect(),
+            currency: currencies.main.or(only_mixed_currency).map(|code| code.to_string()),
+            converted_currencies: currencies.other_codes(true),
+            unconverted_currencies: currencies.other_codes(false),
             attribution: describe_attribution(schema),
             warnings: self.warnings,
         }
@@ -208,12 +233,12 @@ impl<'a> ReportBuilder<'a> {
         self.by_origin.get(&origin).copied().unwrap_or_default()
     }
 
-    fn labelled_row(&self, key: &ResultKey, counts: ResultCounts) -> ResultRow {
+    fn labelled_row(&self, key: &ResultKey, counts: &CountsByCurrency, currencies: &ReportCurrencies<'_>) -> ResultRow {
         let mut row = if self.query.by_day {
-            let shop = self.shop_by_day.get(&key.day).copied().unwrap_or_default();
-            ResultRow { day: Some(format_day(key.day)), ..unlabelled_row(counts, shop) }
+            let shop = self.shop_by_day.get(&key.day).cloned().unwrap_or_default();
+            ResultRow { day: Some(format_day(key.day)), ..unlabelled_row(counts, &shop, currencies) }
         } else {
-            unlabelled_row(counts, self.in_period(OriginId::SHOP))
+            unlabelled_row(counts, &self.shop, currencies)
         };
         if self.query.by_origin {
             let origin = self.origins.get(&key.origin);
@@ -256,33 +281,33 @@ impl<'a> ReportBuilder<'a> {
         }
     }
 
-    fn warn_about_currencies(&mut self) {
-        let count = self.by_currency.len();
-        if count < 2 {
-            return;
-        }
-        let mut amounts = Vec::new();
-        for (code, counts) in self.by_currency.iter().take(MAX_NAMED_CURRENCIES) {
-            amounts.push(format!("{:.2} {code}", counts.revenue as f64 / REVENUE_SCALE));
-        }
-        let message = format!(
-            "the revenue adds up {count} currencies, with {}; convert the amounts to one before you send them",
-            amounts.join(", ")
-        );
+    fn warn_about_currencies(&mut self, currencies: &ReportCurrencies<'_>) {
+        let unconverted = currencies.other_codes(false);
+        let message = match currencies.main {
+            Some(main) if !unconverted.is_empty() => format!(
+                "the revenue in {} is reported apart from that in {main}; to add it, declare currency and \
+                 exchange_rates in the schema",
+                unconverted.join(", ")
+            ),
+            _ if self.mixed_currencies.len() > 1 => {
+                format!("the revenue adds up {} currencies until the upgrade is finalized", self.mixed_currencies.len())
+            }
+            _ => return,
+        };
         // The console folds all but the first few warnings.
         self.warnings.insert(0, ResultsWarning { kind: "mixed_currencies".to_owned(), message });
     }
 
-    fn warn_about_events(&mut self, scenario: Option<&str>) {
+    fn warn_about_events(&mut self, scenario: Option<&str>, total: ResultCounts) {
         if let Some(name) = scenario
             && !self.origins.values().any(|origin| origin.scenario.as_deref() == scenario)
         {
             self.warn("unknown_scenario", format!("there is no scenario {name}, and no list was served under it"));
         }
-        if self.total.lists > 0 && self.total.impressions == 0 {
+        if total.lists > 0 && total.impressions == 0 {
             self.warn("no_impressions", "no impressions were reported; send them with their list's recommendation_id");
         }
-        if self.total.lists > 0 && self.total.clicks == 0 {
+        if total.lists > 0 && total.clicks == 0 {
             self.warn("no_clicks", "no clicks were reported; send them with their list's recommendation_id");
         }
         if self.in_period(OriginId::SHOP).purchases == 0 {
@@ -316,7 +341,10 @@ fn format_day(day: u32) -> String {
     format_date(day_start_ms(day))
 }
 
-fn unlabelled_row(counts: ResultCounts, shop: ResultCounts) -> ResultRow {
+fn unlabelled_row(row: &CountsByCurrency, shop: &CountsByCurrency, currencies: &ReportCurrencies<'_>) -> ResultRow {
+    let by_currency = currencies.paid(row, shop);
+    let counts = currencies.sum(row);
+    let shop = currencies.sum(shop);
     ResultRow {
         lists: Some(counts.lists),
         impressions: counts.impressions,
@@ -326,12 +354,15 @@ fn unlabelled_row(counts: ResultCounts, shop: ResultCounts) -> ResultRow {
         revenue: counts.revenue as f64 / REVENUE_SCALE,
         shop_orders: shop.orders,
         shop_revenue: shop.revenue as f64 / REVENUE_SCALE,
+        by_currency,
         ..ResultRow::default()
     }
 }
 
 fn describe_attribution(schema: &Schema) -> Vec<String> {
-    let purchase_types = schema.purchase_types().join(", ");
+    let mut purchase_types = schema.purchase_types();
+    purchase_types.retain(|name| schema.is_purchase(name));
+    let purchase_types = purchase_types.join(", ");
     let refund_types = DEFAULT_REFUND_TYPES.join(", ");
     let window_days = day_of(ATTRIBUTION_WINDOW_MS);
     vec![

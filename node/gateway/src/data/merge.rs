@@ -13,9 +13,12 @@ use docent_proto::internal::shard::{ShardRequest, ShardResponse, SnapshotStep, u
 use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
 use docent_types::command::{UserCommand, UserOutcome};
+use docent_types::experiment::EnrollmentMerge;
 use docent_types::guest::is_missing_account;
 use docent_types::merge::{MergeActivity, MergeLink, MergeState};
+use docent_types::order::ReplacedEvent;
 use docent_types::packed_impressions::packed_record_id;
+use docent_types::upgrade::Feature;
 use docent_types::{EventId, Keyspace, Result, ShardId, UserId};
 use protocol::UserShards;
 
@@ -56,6 +59,11 @@ impl UserShards for ClusterUserShards<'_> {
 
     fn unique_number(&self) -> u64 {
         self.gateway.id_generator().next_u64()
+    }
+
+    fn enrollment_merge(&self) -> Option<EnrollmentMerge> {
+        let merge = EnrollmentMerge { merged_ms: self.gateway.clock().now_ms(), log_index: 0 };
+        self.gateway.newest_metadata().supports(Feature::MergedEnrollments).then_some(merge)
     }
 
     fn has_shared_id(&self, visitor: &UserId, account: &UserId) -> Result<bool> {
@@ -105,6 +113,19 @@ impl UserShards for ClusterUserShards<'_> {
             UserAccess::new(self.gateway).read_events(user_id, after, COPY_PAGE_EVENTS, self.deadline).await?;
         RetentionCheck::new(self.gateway).drop_expired_events(&mut events).await;
         Ok((events, next))
+    }
+
+    async fn replaced_events(&self, visitor: &UserId) -> Result<Vec<ReplacedEvent>> {
+        let view = self.gateway.metadata_view()?;
+        if !view.cluster_metadata.supports(Feature::TypedOrders) || view.collection.imports.is_empty() {
+            return Ok(Vec::new());
+        }
+        let shard = self.shard_for_user(visitor)?;
+        let request = ShardRequest::ReadReplaced { shard, user_id: visitor.clone() };
+        match self.call_leader(shard, request, RetryPolicy::Read).await? {
+            ShardResponse::Replaced(states) => Ok(states),
+            _ => Err(unexpected_shard_response(shard)),
+        }
     }
 
     async fn copy_stored_recommendations(&self, link: &MergeLink) -> Result<()> {

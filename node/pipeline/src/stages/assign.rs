@@ -100,6 +100,7 @@ pub(crate) async fn enroll(
         arm: assignment.arm,
         enrolled_ms: context.now_ms,
         earlier_outcome: resolved.earlier_outcome,
+        merge: None,
     };
     let write = context.backend.enroll(resolved.shard, resolved.id.clone(), enrollment, context.partial_deadline(30));
     // The future is boxed so that the future of a request without an enrollment stays small.

@@ -98,10 +98,10 @@ impl CountRules<'_> {
             let had_events = old_activity.items_of_events(0..=before.max_sequence).next().is_some();
             let has_events = new_activity.items_of_events(0..=after.max_sequence).next().is_some();
             user_count_change += i64::from(has_events) - i64::from(had_events);
-            for (number, signal) in entries_not_in(&old.items, &new.items) {
+            for (number, signal) in signals_not_in(&old.items, &new.items) {
                 changes.of_item(*number).subtract_signal(*signal, self.layout);
             }
-            for (number, signal) in entries_not_in(&new.items, &old.items) {
+            for (number, signal) in signals_not_in(&new.items, &old.items) {
                 changes.of_item(*number).add_signal(*signal, self.layout);
             }
 
@@ -172,6 +172,15 @@ fn entries_not_in<'a, T: PartialEq>(
     entries.iter().filter(move |(number, value)| match others.binary_search_by_key(number, |(other, _)| *other) {
         Ok(index) => others[index].1 != *value,
         Err(_) => true,
+    })
+}
+
+/// Likewise for lists that are sorted by their whole entries, and may have several for an item.
+fn signals_not_in<'a, T: Ord>(entries: &'a [T], others: &'a [T]) -> impl Iterator<Item = &'a T> {
+    let mut others = others.iter().peekable();
+    entries.iter().filter(move |entry| {
+        while others.next_if(|other| other < entry).is_some() {}
+        others.next_if(|other| other == entry).is_none()
     })
 }
 

@@ -6,7 +6,7 @@ use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{check_stored_id, decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::state_machine::UserShard;
-use docent_types::experiment::{Enrollment, EnrollmentStatus, ExperimentId};
+use docent_types::experiment::{Enrollment, EnrollmentMerge, EnrollmentStatus, ExperimentId};
 use docent_types::user::Consent;
 use docent_types::{Result, Slot, SlotRange, UserId};
 use std::ops::ControlFlow;
@@ -77,20 +77,31 @@ impl UserShard {
         Ok(())
     }
 
-    /// Moves an account's enrollment back to the time of its visitor's, so that the purchases in between still count.
-    /// The arms need not match, because that would favour the arm with the largest share of users.
-    pub(crate) fn backdate_enrollment(
+    /// Gives an account the enrollment of its visitor. If the account has its own, both stay, because each was
+    /// randomised. One without [`Enrollment::merge`] only moves the account's back to its time. Neither happens
+    /// unless `backdates` is set.
+    pub(crate) fn inherit_enrollment(
         &self,
         tx: &mut Transaction<'_>,
+        log_index: u64,
         account: &UserId,
-        visitor: &Enrollment,
+        visitor: Enrollment,
+        backdates: bool,
     ) -> Result<()> {
         let mut enrollments = self.enrollments(tx, account)?;
-        if let Some(own) = enrollments.iter_mut().find(|own| own.experiment == visitor.experiment) {
-            own.enrolled_ms = own.enrolled_ms.min(visitor.enrolled_ms);
+        let Some(own) = enrollments.iter_mut().find(|own| own.experiment == visitor.experiment) else {
+            return self.enroll(tx, account, Enrollment { merge: None, ..visitor });
+        };
+        if backdates {
+            match visitor.merge {
+                Some(merge) => {
+                    enrollments.push(Enrollment { merge: Some(EnrollmentMerge { log_index, ..merge }), ..visitor })
+                }
+                None => own.enrolled_ms = own.enrolled_ms.min(visitor.enrolled_ms),
+            }
             tx.put(self.key(RecordKind::Enrollments, account), encode(&enrollments));
         }
-        Ok(())
+        self.record_unstored_write(tx, account)
     }
 
     /// Removes a user's enrollments in `experiments`.

@@ -177,8 +177,7 @@ fn events_after_automatic_expiry(is_anonymous: bool, other: UserCommand) -> Opti
 fn only_an_inactive_anonymous_visitor_without_orders_imports_or_experiments_expires() {
     assert_eq!(events_after_automatic_expiry(false, UserCommand::Digest), Some(1));
 
-    let enrollment =
-        Enrollment { experiment: ExperimentId(1), arm: 0, enrolled_ms: 5, earlier_outcome: Default::default() };
+    let enrollment = Enrollment { experiment: ExperimentId(1), arm: 0, enrolled_ms: 5, ..Default::default() };
     let consent = Consent { train: false, ..Consent::default() };
     let cases = [
         (append_command(event("3", "view", NOW_MS - 181 * DAY_MS)), None),

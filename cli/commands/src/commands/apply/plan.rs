@@ -174,6 +174,12 @@ impl CollectionPlan {
         self.keep_value("setting anonymity_threshold", old.anonymity_threshold, &mut spec.anonymity_threshold);
         self.keep_value("setting default_keep_days", old.default_keep_days, &mut spec.default_keep_days);
         self.keep_value("setting product_attribute", old.product_attribute, &mut spec.product_attribute);
+        self.keep_entries("order status", old.order_statuses, &mut spec.order_statuses);
+        self.keep_entries("order amount", old.order_amounts, &mut spec.order_amounts);
+        self.keep_value("setting time_zone", old.time_zone, &mut spec.time_zone);
+        self.keep_entries("exchange rate", old.exchange_rates, &mut spec.exchange_rates);
+        self.keep_value("setting currency", old.currency, &mut spec.currency);
+        spec.checkout_is_sale = spec.checkout_is_sale.or(old.checkout_is_sale);
         self.keep_value("setting goal", old.goal, &mut spec.goal);
         self.keep_value("setting users_are_items", old.users_are_items, &mut spec.users_are_items);
         self.keep_value("setting series", old.series, &mut spec.series);
@@ -195,12 +201,16 @@ impl CollectionPlan {
             counts_as_popular,
             keep_days,
             measure,
+            ref undoes,
         } = *current;
         let subject = |field: &str| format!("setting types.{name}.{field}");
         self.keep_value(&subject("keep_days"), keep_days, &mut desired.keep_days);
         // The other fields qualify the meaning, and the thresholds also the scale.
         if desired.meaning != meaning {
             return;
+        }
+        if desired.undoes.is_empty() && !undoes.is_empty() && self.keeps(&subject("undoes")) {
+            desired.undoes.clone_from(undoes);
         }
         self.keep_value(&subject("weight"), weight, &mut desired.weight);
         self.keep_value(&subject("hides"), hides.filter(|hides| hides.0 != HidePolicy::Never), &mut desired.hides);

@@ -11,11 +11,12 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::shard::SnapshotStep;
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::Event;
-use docent_types::experiment::Enrollment;
+use docent_types::experiment::{Enrollment, EnrollmentMerge};
 use docent_types::merge::{
     MAX_REDIRECTS, MergeActivity, MergeCounts, MergeLink, MergeState, MergeStep, PendingAliasErasure, VisitorState,
     too_many_redirects,
 };
+use docent_types::order::ReplacedEvent;
 use docent_types::order_line::OrderSource;
 use docent_types::user::User;
 use docent_types::{Error, ErrorKind, EventId, Result, ShardId, UserId};
@@ -42,6 +43,11 @@ pub trait UserShards {
         Ok(false)
     }
 
+    /// Returns the present time, if an account may keep the enrollments of its visitors beside its own.
+    fn enrollment_merge(&self) -> Option<EnrollmentMerge> {
+        None
+    }
+
     /// Like [`moved_event_id`], for ids as the shards store them.
     fn moved_event_id(&self, visitor: &UserId, event_id: &EventId) -> Result<EventId>;
 
@@ -55,6 +61,11 @@ pub trait UserShards {
 
     /// Copies the visitor's stored recommendations to the account. Repeating it has no visible effect.
     async fn copy_stored_recommendations(&self, link: &MergeLink) -> Result<()>;
+
+    /// Reads what imports have replaced of a frozen visitor's events.
+    async fn replaced_events(&self, _visitor: &UserId) -> Result<Vec<ReplacedEvent>> {
+        Ok(Vec::new())
+    }
 
     async fn snapshot_step(&self, shard: ShardId, snapshot_id: u64, step: SnapshotStep) -> Result<MergeActivity>;
 }
@@ -112,8 +123,11 @@ async fn complete_merge(
     shards: &impl UserShards,
     link: &MergeLink,
     profile: Option<User>,
-    enrollments: Vec<Enrollment>,
+    mut enrollments: Vec<Enrollment>,
 ) -> Result<MergeResult> {
+    for enrollment in &mut enrollments {
+        enrollment.merge = shards.enrollment_merge();
+    }
     let step = MergeStep::AcceptVisitor { profile: profile.map(Box::new), enrollments, backdates_enrollments: true };
     let accept_visitor = UserCommand::Merge { link: link.clone(), step };
     if let UserOutcome::Rejected(error) = shards.write(&link.account, link.merge_id, accept_visitor).await? {
@@ -137,6 +151,14 @@ async fn complete_merge(
             _ => return Err(unexpected_outcome()),
         }
     };
+    let replaced = shards.replaced_events(&link.visitor).await?;
+    if !replaced.is_empty() {
+        let moved = |state: ReplacedEvent| {
+            Ok(ReplacedEvent { event: moved_event(shards, state.event, &link.account)?, ..state })
+        };
+        send_step(shards, link, MergeStep::CopyReplaced(replaced.into_iter().map(moved).collect::<Result<_>>()?))
+            .await?;
+    }
     shards.copy_stored_recommendations(link).await?;
     send_step(shards, link, MergeStep::Commit).await?;
     Ok(MergeResult::Merged(counts))

@@ -2,8 +2,9 @@
 
 use docent_api::experiment_plans::{ExperimentDuration, ExperimentPlan, MetricForecast};
 use docent_api::experiments::{
-    ArmComparison, ArmMetric, ArmRequest, ConfidenceInterval, DifferenceDirection, Experiment, ExperimentArm,
-    ExperimentHistoryPoint, ExperimentOutcome, ExperimentPhase, MetricDifference, StartExperimentRequest,
+    ArmComparison, ArmMetric, ArmRequest, ArmRevenue, ConfidenceInterval, DifferenceDirection, Experiment,
+    ExperimentArm, ExperimentHistoryPoint, ExperimentOutcome, ExperimentPhase, MetricDifference,
+    StartExperimentRequest,
 };
 use docent_proto::v1;
 use docent_types::Result;
@@ -71,6 +72,8 @@ pub(super) fn encode_experiment(experiment: Experiment) -> v1::Experiment {
         rolled_out_arm: experiment.rolled_out_arm,
         counted_at_ms: experiment.counted_at_ms,
         is_final: experiment.is_final,
+        currency: experiment.currency,
+        is_revenue_comparable: experiment.is_revenue_comparable,
         verdict: Some(v1::ExperimentConclusion {
             outcome: outcome.to_owned(),
             winner: experiment.verdict.winner,
@@ -103,7 +106,12 @@ fn encode_arm(arm: ExperimentArm) -> v1::ExperimentArm {
         total_revenue: Some(encode_metric(arm.total_revenue)),
         fingerprint: arm.fingerprint,
         untested_scenarios: arm.untested_scenarios,
+        by_currency: arm.by_currency.into_iter().map(encode_revenue).collect(),
     }
+}
+
+fn encode_revenue(ArmRevenue { currency, revenue, total_revenue }: ArmRevenue) -> v1::ArmRevenue {
+    v1::ArmRevenue { currency, revenue, total_revenue }
 }
 
 fn encode_metric(ArmMetric { total, per_user, comparison }: ArmMetric) -> v1::ArmMetric {

@@ -1,6 +1,6 @@
 //! Converts the results between their gRPC messages and their JSON types.
 
-use docent_api::results::{ResultRow, ResultsReport, ResultsRequest, ResultsWarning};
+use docent_api::results::{CurrencyRevenue, ResultRow, ResultsReport, ResultsRequest, ResultsWarning};
 use docent_proto::v1;
 
 pub(super) fn decode_request(request: v1::GetResultsRequest) -> ResultsRequest {
@@ -17,12 +17,18 @@ pub(super) fn encode_report(report: ResultsReport) -> v1::ResultsReport {
         rows: report.rows.into_iter().map(encode_row).collect(),
         attribution: report.attribution,
         currency: report.currency,
+        converted_currencies: report.converted_currencies,
+        unconverted_currencies: report.unconverted_currencies,
         warnings: report.warnings.into_iter().map(encode_warning).collect(),
     }
 }
 
 fn encode_warning(warning: ResultsWarning) -> v1::ResultsWarning {
     v1::ResultsWarning { kind: warning.kind, message: warning.message }
+}
+
+fn encode_revenue(CurrencyRevenue { currency, revenue, shop_revenue }: CurrencyRevenue) -> v1::CurrencyRevenue {
+    v1::CurrencyRevenue { currency, revenue, shop_revenue }
 }
 
 fn encode_row(row: ResultRow) -> v1::ResultRow {
@@ -40,5 +46,6 @@ fn encode_row(row: ResultRow) -> v1::ResultRow {
         revenue: row.revenue,
         shop_orders: row.shop_orders,
         shop_revenue: row.shop_revenue,
+        by_currency: row.by_currency.into_iter().map(encode_revenue).collect(),
     }
 }

@@ -3,6 +3,10 @@ impl DocentClient {
 pub fn ingest_events(&mut self, request: impl IntoRequest<crate::v1::IngestEventsRequest>) -> GrpcCall<crate::v1::IngestEventsResponse> {
     self.unary("/docent.v1.Docent/IngestEvents", request.into_request())
 }
+#[doc = " Stores a batch of orders and returns an outcome for each. Repeating the call changes nothing.\n"]
+pub fn ingest_orders(&mut self, request: impl IntoRequest<crate::v1::IngestOrdersRequest>) -> GrpcCall<crate::v1::IngestOrdersResponse> {
+    self.unary("/docent.v1.Docent/IngestOrders", request.into_request())
+}
 #[doc = " Creates or replaces user profiles.\n"]
 pub fn put_users(&mut self, request: impl IntoRequest<crate::v1::PutUsersRequest>) -> GrpcCall<crate::v1::PutUsersResponse> {
     self.unary("/docent.v1.Docent/PutUsers", request.into_request())
@@ -276,6 +280,10 @@ pub fn update_connector(&mut self, request: impl IntoRequest<crate::v1::UpdateCo
 #[doc = " Streams the keys of the lines that a database connector has stored, and removes the named ones.\n"]
 pub fn scan_connector_lines(&mut self, request: impl IntoRequest<crate::v1::ScanConnectorLinesRequest>) -> GrpcCall<ResponseStream<crate::v1::ConnectorLinePage>> {
     self.server_streaming("/docent.v1.Docent/ScanConnectorLines", request.into_request())
+}
+#[doc = " Reads what an import of orders must know before it stores any.\n"]
+pub fn prepare_order_import(&mut self, request: impl IntoRequest<crate::v1::PrepareOrderImportRequest>) -> GrpcCall<crate::v1::PrepareOrderImportResponse> {
+    self.unary("/docent.v1.Docent/PrepareOrderImport", request.into_request())
 }
 #[doc = " Returns the 100 most recent imports.\n"]
 pub fn list_imports(&mut self, request: impl IntoRequest<crate::v1::ListImportsRequest>) -> GrpcCall<crate::v1::ListImportsResponse> {

@@ -153,8 +153,8 @@ pub struct IngestEventColumnsResponse {
     pub errors: ::prost::alloc::vec::Vec<EventError>,
     #[prost(message, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<EventWarning>,
-    /// The number of shards that remember outcomes by `batch_key`. If it is 0, as before an upgrade is finalized, or has
-    /// changed since an earlier attempt, that attempt's events may be reported as duplicates.
+    /// The number of shards that remember outcomes by `batch_key`. If it is 0, as before an upgrade is finalized, an
+    /// earlier attempt's events may be reported as duplicates.
     #[prost(uint32, tag = "4")]
     pub remembering_shards: u32,
 }
@@ -187,6 +187,183 @@ pub struct EventResult {
     pub log_position: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub error: ::core::option::Option<ErrorDetail>,
+}
+/// What one source says about an order at one time.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Order {
+    /// The order's number. Without it, each line and refund needs an `event_id`.
+    #[prost(string, tag = "1")]
+    pub order_id: ::prost::alloc::string::String,
+    /// The store within which the number is unique.
+    #[prost(string, tag = "2")]
+    pub store: ::prost::alloc::string::String,
+    /// The customer. Empty for a guest.
+    #[prost(string, tag = "3")]
+    pub user_id: ::prost::alloc::string::String,
+    /// The script tag's id of the visitor who placed the order. It owns a guest's order, and is merged into a customer.
+    #[prost(string, tag = "4")]
+    pub visitor_id: ::prost::alloc::string::String,
+    /// When the order was placed, in milliseconds since the Unix epoch. Without it, a stored order keeps its time.
+    #[prost(int64, optional, tag = "5")]
+    pub time_ms: ::core::option::Option<i64>,
+    /// Empty for an exact time. `local`: a wall clock of the collection's zone, read as UTC. `date`: some time of the day
+    /// that starts at this midnight of UTC. `unknown`: the time only stands in for one that the source lacks.
+    #[prost(string, tag = "6")]
+    pub time_kind: ::prost::alloc::string::String,
+    /// `sale` or empty, `cancelled`, `returned`, or `removed` for an unpaid or deleted order. Any other than `sale` applies
+    /// to all lines, also to stored ones if `lines` is empty.
+    #[prost(string, tag = "7")]
+    pub status: ::prost::alloc::string::String,
+    /// When the order was cancelled or returned.
+    #[prost(int64, optional, tag = "8")]
+    pub reversed_ms: ::core::option::Option<i64>,
+    /// A code of ISO 4217.
+    #[prost(string, tag = "9")]
+    pub currency: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "10")]
+    pub lines: ::prost::alloc::vec::Vec<OrderLine>,
+    #[prost(message, repeated, tag = "11")]
+    pub refunds: ::prost::alloc::vec::Vec<OrderRefund>,
+    /// `whole` or empty: it replaces the order. `partial`: it updates the lines that it names. `whole_with_import`: all
+    /// that its import says about the order replaces it.
+    #[prost(string, tag = "12")]
+    pub extent: ::prost::alloc::string::String,
+    /// The source's time of the last change. An order that is older than the stored one changes nothing.
+    #[prost(int64, optional, tag = "13")]
+    pub changed_ms: ::core::option::Option<i64>,
+    /// A hash of the source's table, below 65,536. Lines with different ids are different lines only within one table.
+    #[prost(uint32, tag = "14")]
+    pub feed: u32,
+    /// The type of the lines' events. Empty means `purchase`.
+    #[prost(string, tag = "15")]
+    pub event_type: ::prost::alloc::string::String,
+    /// The number that RecordImport has assigned to the order's import, or 0.
+    #[prost(uint32, tag = "16")]
+    pub import: u32,
+    /// The id with which a connector finds its lines again, or 0. See ScanConnectorLines.
+    #[prost(uint64, tag = "17")]
+    pub connector_id: u64,
+    /// True if a tracking call reports the order. The shop's own records have the last word on the lines that both name.
+    #[prost(bool, tag = "18")]
+    pub is_report: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OrderLine {
+    /// The id of the line's event. If it is empty, it is derived from the order and `line_id`, or else from the item.
+    #[prost(string, tag = "1")]
+    pub event_id: ::prost::alloc::string::String,
+    /// The line's id within its order. With an `event_id`, it only matters whether this is empty.
+    #[prost(string, tag = "2")]
+    pub line_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub item_id: ::prost::alloc::string::String,
+    /// The product as the source names it, if the catalog's item has another id.
+    #[prost(string, tag = "4")]
+    pub product: ::prost::alloc::string::String,
+    /// True if the source has lost the product's id, so that a stored line keeps its item.
+    #[prost(bool, tag = "5")]
+    pub lacks_product_id: bool,
+    /// Defaults to 1.
+    #[prost(float, optional, tag = "6")]
+    pub quantity: ::core::option::Option<f32>,
+    /// What was paid for all units, after discounts.
+    #[prost(float, optional, tag = "7")]
+    pub paid: ::core::option::Option<f32>,
+    /// True for a gift or the part of a kit, which says nothing about taste.
+    #[prost(bool, tag = "8")]
+    pub is_unchosen: bool,
+    /// As in Order.
+    #[prost(string, tag = "9")]
+    pub status: ::prost::alloc::string::String,
+    #[prost(int64, optional, tag = "10")]
+    pub reversed_ms: ::core::option::Option<i64>,
+    /// As in Event.
+    #[prost(string, tag = "11")]
+    pub recommendation_id: ::prost::alloc::string::String,
+    #[prost(uint32, optional, tag = "12")]
+    pub position: ::core::option::Option<u32>,
+    #[prost(btree_map = "string, string", tag = "13")]
+    pub context: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// With a `connector_id`, the key under which ScanConnectorLines lists the line.
+    #[prost(uint64, tag = "14")]
+    pub connector_key: u64,
+}
+/// Money that was paid back. It may arrive before its order.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OrderRefund {
+    /// The id of the refund's event. If it is empty, it is derived from the order, `refund_id` and the item.
+    #[prost(string, tag = "1")]
+    pub event_id: ::prost::alloc::string::String,
+    /// Two refunds with different ids are two, whatever their amounts.
+    #[prost(string, tag = "2")]
+    pub refund_id: ::prost::alloc::string::String,
+    /// If it is empty, the order's lines share the refund in proportion to their amounts.
+    #[prost(string, tag = "3")]
+    pub item_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub product: ::prost::alloc::string::String,
+    /// Without an amount, it is the share of `quantity` in the item's `lines`, or else all that was paid.
+    #[prost(float, optional, tag = "5")]
+    pub amount: ::core::option::Option<f32>,
+    #[prost(float, optional, tag = "6")]
+    pub quantity: ::core::option::Option<f32>,
+    /// Defaults to the order's time.
+    #[prost(int64, optional, tag = "7")]
+    pub time_ms: ::core::option::Option<i64>,
+    /// `returned` or empty, `cancelled`, which says nothing about taste, or `removed`, which deletes the refund.
+    #[prost(string, tag = "8")]
+    pub status: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "9")]
+    pub context: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(uint64, tag = "10")]
+    pub connector_key: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IngestOrdersRequest {
+    /// Orders with at most 10,000 lines and refunds in all.
+    #[prost(message, repeated, tag = "1")]
+    pub orders: ::prost::alloc::vec::Vec<Order>,
+    /// If true, nothing is stored, and the results say what would happen.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct IngestOrdersResponse {
+    /// Results in the order of the request.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<OrderResult>,
+    #[prost(message, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<EventWarning>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OrderResult {
+    /// One of `added`, `changed`, `unchanged`, `not_collected`, `erased`, `expired`, `rejected` and `unknown`. With
+    /// `unknown`, the order may or may not have been stored.
+    #[prost(string, tag = "1")]
+    pub outcome: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<ErrorDetail>,
+    /// The numbers of the lines and refunds that were stored, and that were stored already. The others were left out,
+    /// because of an opt-out or a deletion.
+    #[prost(uint32, tag = "3")]
+    pub accepted_lines: u32,
+    #[prost(uint32, tag = "4")]
+    pub duplicate_lines: u32,
+    /// The number of stored lines that a whole order has removed without naming them.
+    #[prost(uint32, tag = "5")]
+    pub removed_lines: u32,
+    /// True if the order was stored for another user, from whom it moves.
+    #[prost(bool, tag = "6")]
+    pub is_moved: bool,
+    /// True if a release before 0.4.0 has stored the order as a sale.
+    #[prost(bool, tag = "7")]
+    pub was_legacy_sale: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ErrorDetail {
@@ -2285,6 +2462,12 @@ pub struct Experiment {
     /// The arm that was given to all users.
     #[prost(string, optional, tag = "20")]
     pub rolled_out_arm: ::core::option::Option<::prost::alloc::string::String>,
+    /// The currency of the revenue, if the sales state one and it is comparable.
+    #[prost(string, optional, tag = "21")]
+    pub currency: ::core::option::Option<::prost::alloc::string::String>,
+    /// False if the sales have currencies without a rate. Revenue is then only in the arms' `by_currency`.
+    #[prost(bool, tag = "22")]
+    pub is_revenue_comparable: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2343,6 +2526,19 @@ pub struct ExperimentArm {
     /// Those of the arm's and the experiment's scenarios that were edited after the end. Empty after a roll-out.
     #[prost(string, repeated, tag = "15")]
     pub untested_scenarios: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The totals as they were paid. Empty if there is only one currency.
+    #[prost(message, repeated, tag = "16")]
+    pub by_currency: ::prost::alloc::vec::Vec<ArmRevenue>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArmRevenue {
+    #[prost(string, optional, tag = "1")]
+    pub currency: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(double, tag = "2")]
+    pub revenue: f64,
+    #[prost(double, tag = "3")]
+    pub total_revenue: f64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2642,7 +2838,7 @@ pub struct Schedule {
     #[prost(bool, tag = "8")]
     pub is_default_algorithm: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Import {
     /// The import's number. Send 0 to have the next number assigned.
     #[prost(uint32, tag = "1")]
@@ -2668,6 +2864,41 @@ pub struct Import {
     /// The time at which the import was undone.
     #[prost(int64, optional, tag = "8")]
     pub undone_ms: ::core::option::Option<i64>,
+    /// The import's changes to the schema, which an undo takes back. Changing them needs the permission of ApplySchema.
+    #[prost(message, repeated, tag = "9")]
+    pub declarations: ::prost::alloc::vec::Vec<SchemaDeclaration>,
+    /// Up to 16 types of the import's events. An undo of an earlier import keeps their declarations.
+    #[prost(string, repeated, tag = "10")]
+    pub event_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// One setting of the schema that an import has changed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SchemaDeclaration {
+    /// The keys that lead to the setting in the schema's JSON, such as `types` and `rating`.
+    #[prost(string, repeated, tag = "1")]
+    pub path: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The JSON of the setting before and after the import; `null` if it was absent.
+    #[prost(string, tag = "2")]
+    pub before: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub after: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrepareOrderImportRequest {
+    /// Up to 10,000 items to read, which needs the role catalog.
+    #[prost(string, repeated, tag = "1")]
+    pub item_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "2")]
+    pub checks_clicks: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PrepareOrderImportResponse {
+    /// Those of `item_ids` that exist, without their descriptions.
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<Item>,
+    /// With `checks_clicks`: whether lists have recent clicks, to which orders would be credited.
+    #[prost(bool, tag = "2")]
+    pub has_clicks: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListImportsRequest {}
@@ -2759,6 +2990,10 @@ pub struct ResultsReport {
     pub warnings: ::prost::alloc::vec::Vec<ResultsWarning>,
     #[prost(string, optional, tag = "110")]
     pub currency: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "111")]
+    pub converted_currencies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "112")]
+    pub unconverted_currencies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2789,6 +3024,18 @@ pub struct ResultRow {
     pub shop_revenue: f64,
     #[prost(bool, tag = "13")]
     pub is_fallback: bool,
+    #[prost(message, repeated, tag = "14")]
+    pub by_currency: ::prost::alloc::vec::Vec<CurrencyRevenue>,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CurrencyRevenue {
+    #[prost(string, optional, tag = "1")]
+    pub currency: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(double, tag = "2")]
+    pub revenue: f64,
+    #[prost(double, tag = "3")]
+    pub shop_revenue: f64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2978,6 +3225,34 @@ pub struct Schema {
     /// for the guest of the order or session, and nobody can be merged with them.
     #[prost(string, repeated, tag = "110")]
     pub guest_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The currency in which revenue is reported, such as `EUR`. Amounts that state none are taken to be in it.
+    #[prost(string, optional, tag = "130")]
+    pub currency: ::core::option::Option<::prost::alloc::string::String>,
+    /// What one unit of each other currency is worth in `currency`, by its code. The rates apply to all past sales.
+    #[prost(btree_map = "string, double", tag = "131")]
+    pub exchange_rates: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        f64,
+    >,
+    /// Whether an event of the type `checkout` is a sale. Unless it is set, it becomes false once other purchases arrive
+    /// as well. A change that leaves it out keeps it as it is.
+    #[prost(bool, optional, tag = "132")]
+    pub checkout_is_sale: ::core::option::Option<bool>,
+    /// The zone of the times in orders that state none. A change with neither this nor a `revision` keeps it.
+    #[prost(string, optional, tag = "120")]
+    pub time_zone: ::core::option::Option<::prost::alloc::string::String>,
+    /// What the shop's statuses of orders mean: sale, unpaid, cancelled or returned; at most 200.
+    #[prost(btree_map = "string, string", tag = "121")]
+    pub order_statuses: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// What columns of order lines hold, such as order_discount or ignore; at most 200.
+    #[prost(btree_map = "string, string", tag = "122")]
+    pub order_amounts: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// How the collector turns one kind of tracked event into events.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3050,6 +3325,9 @@ pub struct EventType {
     /// What the values measure, if they are to set the strength of a like: `amount` or `share`.
     #[prost(string, optional, tag = "10")]
     pub measure: ::core::option::Option<::prost::alloc::string::String>,
+    /// For a removal, the positive types that it undoes. By default the names tell.
+    #[prost(string, repeated, tag = "11")]
+    pub undoes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SchemaChange {
@@ -3428,6 +3706,15 @@ pub struct UndoCounts {
     /// Items that cannot be reverted, because too many later imports have changed them.
     #[prost(uint64, tag = "5")]
     pub expired_items: u64,
+    /// Events that the import had replaced or removed, and that are as before again.
+    #[prost(uint64, tag = "6")]
+    pub restored_events: u64,
+    /// The orders of those events.
+    #[prost(uint64, tag = "7")]
+    pub restored_orders: u64,
+    /// Events of the import that stay, because another import has them too.
+    #[prost(uint64, tag = "8")]
+    pub kept_events: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UndoItemImportRequest {

@@ -2,6 +2,7 @@
 #[tonic::async_trait]
 pub trait Docent: Send + Sync {
 async fn ingest_events(&self, request: crate::v1::IngestEventsRequest) -> GrpcResult<crate::v1::IngestEventsResponse>;
+async fn ingest_orders(&self, request: crate::v1::IngestOrdersRequest) -> GrpcResult<crate::v1::IngestOrdersResponse>;
 async fn put_users(&self, request: crate::v1::PutUsersRequest) -> GrpcResult<crate::v1::PutUsersResponse>;
 async fn put_user_vectors(&self, request: crate::v1::PutUserVectorsRequest) -> GrpcResult<crate::v1::PutUserVectorsResponse>;
 async fn get_user(&self, request: crate::v1::GetUserRequest) -> GrpcResult<crate::v1::User>;
@@ -71,6 +72,7 @@ async fn apply_schema(&self, request: crate::v1::ApplySchemaRequest) -> GrpcResu
 async fn record_import(&self, request: crate::v1::Import) -> GrpcResult<crate::v1::Import>;
 async fn update_connector(&self, request: crate::v1::UpdateConnectorRequest) -> GrpcResult<crate::v1::UpdateConnectorResponse>;
 async fn scan_connector_lines(&self, request: crate::v1::ScanConnectorLinesRequest) -> GrpcResult<GrpcStream<crate::v1::ConnectorLinePage>>;
+async fn prepare_order_import(&self, request: crate::v1::PrepareOrderImportRequest) -> GrpcResult<crate::v1::PrepareOrderImportResponse>;
 async fn list_imports(&self, request: crate::v1::ListImportsRequest) -> GrpcResult<crate::v1::ListImportsResponse>;
 async fn get_data_quality(&self, request: crate::v1::GetDataQualityRequest) -> GrpcResult<crate::v1::DataQualityReport>;
 async fn get_results(&self, request: crate::v1::GetResultsRequest) -> GrpcResult<crate::v1::ResultsReport>;
@@ -123,6 +125,7 @@ async fn record_backup(&self, request: crate::v1::RecordBackupRequest) -> GrpcRe
 fn find_method(path: &str) -> Option<GrpcMethod> {
 Some(match path {
 "/docent.v1.Docent/IngestEvents" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.ingest_events(decode_request(bytes)?)))),
+"/docent.v1.Docent/IngestOrders" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.ingest_orders(decode_request(bytes)?)))),
 "/docent.v1.Docent/PutUsers" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.put_users(decode_request(bytes)?)))),
 "/docent.v1.Docent/PutUserVectors" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.put_user_vectors(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetUser" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_user(decode_request(bytes)?)))),
@@ -192,6 +195,7 @@ Some(match path {
 "/docent.v1.Docent/RecordImport" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.record_import(decode_request(bytes)?)))),
 "/docent.v1.Docent/UpdateConnector" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.update_connector(decode_request(bytes)?)))),
 "/docent.v1.Docent/ScanConnectorLines" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.scan_connector_lines(decode_request(bytes)?)))),
+"/docent.v1.Docent/PrepareOrderImport" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.prepare_order_import(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListImports" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_imports(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetDataQuality" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_data_quality(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetResults" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_results(decode_request(bytes)?)))),

@@ -7,6 +7,7 @@
 //! | module | converts |
 //! |---|---|
 //! | [`event`] | events, losslessly in both directions |
+//! | [`order`] | orders |
 //! | [`user`] | profiles, consent and users |
 //! | [`item`] | items |
 //! | [`query`] | recommendation requests, responses and coverage |
@@ -24,6 +25,7 @@ pub mod event;
 pub mod import;
 pub mod item;
 pub mod metadata;
+pub mod order;
 pub mod query;
 pub mod recommendation_store;
 pub mod rules;

@@ -31,8 +31,12 @@ pub async fn run(
     let events = SourceSummary {
         name: format!("import {number}"),
         kind: "events",
-        counts: ImportCounts { accepted: undone.deleted_events, ..ImportCounts::default() },
-        warnings: BTreeMap::new(),
+        counts: ImportCounts {
+            accepted: undone.deleted_events + undone.restored_events,
+            duplicate: undone.kept_events,
+            ..ImportCounts::default()
+        },
+        warnings: event_warnings(&undone),
         elapsed: started.elapsed(),
     };
     let items = SourceSummary {
@@ -84,6 +88,18 @@ fn describe_failure(error: Error) -> CliError {
         ErrorKind::PermissionDenied => CliError::from(error),
         _ => CliError::from(error).with_hint("run the command again to complete the undo"),
     }
+}
+
+fn event_warnings(undone: &v1::UndoCounts) -> BTreeMap<String, u64> {
+    let mut warnings = BTreeMap::new();
+    if undone.restored_events > 0 {
+        let mut warning = "the import had replaced or removed the event, which is as before again".to_owned();
+        if undone.restored_orders > 0 {
+            warning.push_str(&format!(" ({})", output::pluralize(undone.restored_orders, "order")));
+        }
+        warnings.insert(warning, undone.restored_events);
+    }
+    warnings
 }
 
 fn item_counts(undone: &v1::UndoCounts) -> ImportCounts {

@@ -9,7 +9,7 @@
 //! | `body` | splits a request into messages |
 //! | `translate` | decides whom a message is about, and what the caller may do with it |
 //! | `track` | turns a tracked event into events |
-//! | `refunds` | finds the items of a refund that names only its order |
+//! | `orders`, `legacy` | store the calls about orders, after and before an upgrade is finalized |
 //! | `traits` | turns the traits of `identify` into attributes |
 //! | `identity` | merges visitors and stores attributes |
 //! | `unused` | counts what was not used in a request |
@@ -18,7 +18,8 @@
 
 pub mod body;
 mod identity;
-mod refunds;
+mod legacy;
+mod orders;
 pub mod track;
 pub mod traits;
 pub mod translate;
@@ -35,6 +36,7 @@ use docent_gateway::identity::browser::redact_error;
 use docent_runtime::threads::block_in_place_if;
 use docent_types::Result;
 use docent_types::limits::MAX_BATCH_SIZE;
+use docent_types::upgrade::Feature;
 use futures::future::BoxFuture;
 use track::TrackedEvent;
 use translate::{CollectorCaller, CollectorPlan, translate};
@@ -77,11 +79,17 @@ impl<'a> CollectorHandlers<'a> {
         let plan = block_in_place_if(is_long, || translate(body, kind, caller, schema, now_ms))?;
 
         // Merges come first, so that a visitor's opt-out already applies to the user's traits and events.
-        let CollectorPlan { message_count, merges, trait_updates, tracked_events, order_refunds, mut unused } = plan;
+        let CollectorPlan { message_count, merges, trait_updates, tracked_events, mut unused } = plan;
+        let (orders, tracked_events): (Vec<_>, Vec<_>) =
+            tracked_events.into_iter().partition(|tracked| tracked.order_call.is_some());
         self.merge_visitors(&merges, &mut unused).await?;
         self.store_traits(&trait_updates, &mut unused).await?;
         let mut stored_count = self.store_tracked_events(&tracked_events, &mut unused).await?;
-        stored_count += self.store_order_refunds(order_refunds, schema, &mut unused).await?;
+        stored_count += if view.cluster_metadata.supports(Feature::TypedOrders) {
+            self.store_orders(orders, &mut unused).await?
+        } else {
+            self.store_orders_as_events(orders, &mut unused).await?
+        };
 
         // A request that failed is counted when its repetition succeeds.
         metrics::counter!("docent_collector_messages_total").increment(message_count as u64);
@@ -110,9 +118,7 @@ impl<'a> CollectorHandlers<'a> {
             let (batch, rest) = split_off_batch(remaining);
             remaining = rest;
             let event_count: usize = batch.iter().map(TrackedEvent::event_count).sum();
-            let memory_budget = self.gateway.memory_budget();
-            let _reservation =
-                memory_budget.reserve(event_count * EVENT_MEMORY_BYTES, self.gateway.write_deadline()).await?;
+            let _reservation = self.reserve_memory(batch).await?;
 
             let mut inputs = Vec::with_capacity(event_count);
             let mut message_indexes = Vec::with_capacity(event_count);
@@ -122,15 +128,15 @@ impl<'a> CollectorHandlers<'a> {
             }
             let outcomes = EventIngester::new(self.gateway).ingest_collected(inputs).await?;
             for (message_index, outcome) in message_indexes.into_iter().zip(outcomes) {
-                let mut unused = unused.for_message(message_index);
-                match outcome {
-                    CollectedOutcome::Stored => stored_count += 1,
-                    CollectedOutcome::Invalid(field) => unused.add_named(UnusedReason::InvalidEvent, &field),
-                    CollectedOutcome::Unused(reason) => unused.add(reason),
-                }
+                stored_count += count_outcome(outcome, 1, message_index, unused);
             }
         }
         Ok(stored_count)
+    }
+
+    async fn reserve_memory(self, batch: &[TrackedEvent]) -> Result<impl Send + use<'a>> {
+        let event_count: usize = batch.iter().map(TrackedEvent::event_count).sum();
+        self.gateway.memory_budget().reserve(event_count * EVENT_MEMORY_BYTES, self.gateway.write_deadline()).await
     }
 
     fn record_unused_input(self, unused: &UnusedCounts) {
@@ -142,11 +148,23 @@ impl<'a> CollectorHandlers<'a> {
     }
 }
 
+/// Counts `count` events that are not used, or returns that number if they are stored.
+fn count_outcome(outcome: CollectedOutcome, count: usize, message_index: u32, unused: &mut UnusedCounts) -> u64 {
+    let mut unused = unused.for_message(message_index);
+    match outcome {
+        CollectedOutcome::Stored => return count as u64,
+        CollectedOutcome::Invalid(field) => unused.add_count(UnusedReason::InvalidEvent, Some(&field), count),
+        CollectedOutcome::Unused(reason) => unused.add_count(reason, None, count),
+    }
+    0
+}
+
 /// Splits off the first messages whose events fit into one batch. One message always does.
 pub fn split_off_batch(tracked_events: &[TrackedEvent]) -> (&[TrackedEvent], &[TrackedEvent]) {
     let mut event_count = 0;
     for (index, tracked) in tracked_events.iter().enumerate() {
-        event_count += tracked.event_count();
+        // An order has one entry more, for its cancellation.
+        event_count += tracked.event_count() + usize::from(tracked.order_call.is_some());
         if event_count > MAX_BATCH_SIZE {
             return tracked_events.split_at(index);
         }

@@ -46,6 +46,8 @@ const IGNORED_ECOMMERCE_EVENTS: &[&str] = &[
     "Coupon Removed",
 ];
 
+static ORDER_UPDATED: LazyLock<String> = LazyLock::new(|| normalize_event_name("Order Updated"));
+
 static BUILT_IN_MAPPINGS: LazyLock<BTreeMap<String, CollectorMapping>> = LazyLock::new(|| {
     let mut mappings = BTreeMap::new();
     for (event_type, names) in ECOMMERCE_EVENTS {
@@ -69,6 +71,13 @@ pub(crate) struct EventMappings<'a>(BTreeMap<String, &'a CollectorMapping>);
 impl<'a> EventMappings<'a> {
     pub(crate) fn new(schema: &'a Schema) -> EventMappings<'a> {
         EventMappings(schema.collector.iter().map(|(name, mapping)| (normalize_event_name(name), mapping)).collect())
+    }
+
+    /// Returns the mapping of a completed order if the event updates one, and has no mapping of its own.
+    pub(crate) fn find_order_update(&self, event_name: &str) -> Option<&'a CollectorMapping> {
+        let normal_form = normalize_event_name(event_name);
+        let is_update = normal_form == *ORDER_UPDATED && !self.0.contains_key(&normal_form);
+        if is_update { self.find("Order Completed") } else { None }
     }
 
     /// Returns the mapping of a tracked event, if it has one.

@@ -9,9 +9,10 @@
 //! | `input`, `outcome`, `json` | what a client sends, and what it is told |
 //! | `convert`, `guests` | defaults, pseudonyms and validation |
 //! | `browser`, `collected`, `impressions` | the events of browsers and of the collector, and the seen items of lists |
+//! | `orders` | typed orders |
 //! | `order_owners`, `order_visitors` | one owner for each order, and the merge of the visitor who placed it |
 //! | `append`, `proposal` | the rounds in which events reach their shards, and one log entry of them |
-//! | `legacy` | the second round that some events need until an upgrade is finalized |
+//! | `legacy` | the second round of some events, and orders as loose lines, until an upgrade is finalized |
 //! | `stubs` | the items that only events name |
 
 mod append;
@@ -25,6 +26,7 @@ mod json;
 mod legacy;
 mod order_owners;
 mod order_visitors;
+pub mod orders;
 mod outcome;
 mod proposal;
 mod stubs;
@@ -40,7 +42,8 @@ use crate::state::freshness::SampledWrite;
 use convert::EventConverter;
 use docent_api::operations::Operation;
 use docent_runtime::Deadline;
-use docent_types::append::AppendPolicy;
+use docent_types::append::{AppendPolicy, BatchAttempt};
+use docent_types::checkout::EventSender;
 use docent_types::event::Event;
 use docent_types::experiment::{DEFAULT_REFUND_TYPES, ORDER_ID_KEY};
 use docent_types::retention::EventRetention;
@@ -61,13 +64,13 @@ fn append_policy(should_replace: bool) -> AppendPolicy {
 pub struct EventIngester<'a> {
     gateway: &'a Gateway,
     can_defer: bool,
-    batch_key: Option<u64>,
+    attempt: Option<BatchAttempt>,
 }
 
 impl<'a> EventIngester<'a> {
     /// Creates the handlers, which run with the permissions of the client that `gateway` was authenticated for.
     pub fn new(gateway: &'a Gateway) -> Self {
-        Self { gateway, can_defer: false, batch_key: None }
+        Self { gateway, can_defer: false, attempt: None }
     }
 
     /// Sets whether events may wait up to a second to share a log entry. Their results still follow the commit.
@@ -77,10 +80,10 @@ impl<'a> EventIngester<'a> {
     }
 
     /// Names the client's batch. A retry with the same key and events gets the outcomes of the first attempt, through
-    /// any node, for as long as the shards remember them. Events that needed a second round are the exception.
+    /// any node, for as long as the shards remember them, also after a split and for aliases.
     #[must_use]
     pub fn with_batch_key(self, key: u64) -> Self {
-        Self { batch_key: Some(key), ..self }
+        Self { attempt: Some(BatchAttempt { batch_key: key, id: self.gateway.id_generator().next_u64() }), ..self }
     }
 
     /// Ingests a batch of events.
@@ -124,7 +127,6 @@ impl<'a> EventIngester<'a> {
         let retention = EventRetention::from_schema(schema);
         let mut converter = EventConverter::new(self.gateway, &view, now_ms);
         converter.is_from_export = policy == AppendPolicy::FromExport;
-        let order_visitors = order_visitors::find_in(&inputs, now_ms);
         for (batch_index, input) in inputs.into_iter().enumerate() {
             match converter.convert(input) {
                 Ok(event) if retention.is_expired(&event.event_type, event.timestamp_ms, now_ms) => {
@@ -139,6 +141,7 @@ impl<'a> EventIngester<'a> {
             self.replace_product_ids(&mut valid_events, deadline).await;
         }
 
+        self.gateway.report_sales(&valid_events, EventSender::Backend).await;
         let flagged_events = FlaggedEvents::from_events(schema, &valid_events);
         for event_type in flagged_events.undeclared_types() {
             self.gateway.record_undeclared_type(event_type);
@@ -163,7 +166,7 @@ impl<'a> EventIngester<'a> {
         for (batch_index, result) in self.append_with_one_owner(valid_events, policy, deadline).await? {
             results[batch_index] = Some(result);
         }
-        let Some(mut results) = results.into_iter().collect::<Option<Vec<EventResult>>>() else {
+        let Some(results) = results.into_iter().collect::<Option<Vec<EventResult>>>() else {
             return Err(Error::new(ErrorKind::Internal, "an event of the batch has no result"));
         };
         new_items.retain(|(batch_index, _)| results[*batch_index].outcome == IngestOutcome::Accepted);
@@ -171,7 +174,6 @@ impl<'a> EventIngester<'a> {
             let item_ids = new_items.into_iter().map(|(_, item_id)| item_id).collect();
             self.create_stubs(item_ids, import.is_some(), deadline).await;
         }
-        let merge_warning = self.merge_order_visitors(order_visitors, &mut results, deadline).await;
         for run in results.chunk_by(|a, b| discriminant(&a.outcome) == discriminant(&b.outcome)) {
             metrics::counter!("docent_events_total", "outcome" => run[0].outcome.name()).increment(run.len() as u64);
         }
@@ -188,7 +190,6 @@ impl<'a> EventIngester<'a> {
         }
         let mut warnings = flagged_events.to_warnings(schema, &results);
         converter.add_placeholder_warnings(&mut warnings);
-        warnings.extend(merge_warning);
         Ok(IngestResponse { results, warnings })
     }
 
@@ -202,7 +203,6 @@ impl<'a> EventIngester<'a> {
         let mut item_ids = Vec::new();
         for (_, event) in events {
             let is_of_sale = event.context.contains_key(ORDER_ID_KEY)
-                || event.is_line_state()
                 || schema.is_purchase(&event.event_type)
                 || DEFAULT_REFUND_TYPES.contains(&&*event.event_type);
             if !is_of_sale && event.recommendation_id.is_none() {

@@ -10,10 +10,11 @@ use crate::routing::splits::retry_after_splits;
 use docent_placement::SlotHasher;
 use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
+use docent_types::codec::encoded_len;
 use docent_types::command::UserCommand;
 use docent_types::experiment::ORDER_ID_KEY;
-use docent_types::order_owner::{NamedOrder, OrderHint, OrderKey};
-use docent_types::{Keyspace, Result, UserId};
+use docent_types::order_owner::{HeldOrder, NamedOrder, OrderHint, OrderKey, OrderRead};
+use docent_types::{Error, Keyspace, Result, UserId};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,6 +23,13 @@ use std::time::Duration;
 const MAX_ENTRIES_PER_CALL: usize = 2_000;
 /// How long an erasure waits for the directory. It must not fail because another shard is down.
 const MAX_ERASURE_WAIT: Duration = Duration::from_secs(2);
+/// The most orders that one call reads.
+const MAX_READS_PER_CALL: usize = 256;
+/// The most bytes of stored orders that one batch may read.
+const MAX_HELD_BYTES: usize = 64 << 20;
+
+/// What their holders have of some orders.
+pub(crate) type HeldOrders = BTreeMap<OrderRead, HeldOrder>;
 
 /// The hints at and near each key of a search.
 pub(crate) type OrderMatches = BTreeMap<OrderKey, Vec<OrderHint>>;
@@ -92,6 +100,34 @@ async fn search_keys(gateway: &Gateway, keys: BTreeSet<OrderKey>, deadline: Dead
         result.placement_keys.extend(response.placement_keys);
     }
     Ok(result)
+}
+
+/// Asks holders what they have of orders. Fails if a shard has been split.
+pub(crate) async fn read(gateway: &Gateway, reads: BTreeSet<OrderRead>, deadline: Deadline) -> Result<HeldOrders> {
+    let view = gateway.metadata_view()?;
+    let mut reads_by_shard: ShardMap<Vec<OrderRead>> = ShardMap::default();
+    for read in reads {
+        reads_by_shard.push(view.shard_for_slot(Keyspace::Users, read.holder.slot)?, read);
+    }
+    let mut held = BTreeMap::new();
+    let mut held_bytes = 0;
+    for (shard, mut remaining) in reads_by_shard {
+        while !remaining.is_empty() {
+            let count = remaining.len().min(MAX_READS_PER_CALL);
+            let request = ShardRequest::ReadOrders { shard, reads: remaining[..count].to_vec() };
+            let orders = match gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await? {
+                ShardResponse::HeldOrders(orders) if (1..=count).contains(&orders.len()) => orders,
+                _ => return Err(unexpected_shard_response(shard)),
+            };
+            held_bytes += encoded_len(&orders);
+            if held_bytes > MAX_HELD_BYTES {
+                let message = "other users have too many events of these orders; send fewer orders in one batch";
+                return Err(Error::invalid("order_id", message));
+            }
+            held.extend(remaining.drain(..orders.len()).zip(orders));
+        }
+    }
+    Ok(held)
 }
 
 /// Stores hints. It is safe to repeat, and calls no shard if there are none.

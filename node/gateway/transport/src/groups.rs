@@ -13,6 +13,7 @@ use docent_handlers::exports::ExportHandlers;
 use docent_handlers::imports::ImportHandlers;
 use docent_handlers::items::ItemHandlers;
 use docent_handlers::keys::KeyHandlers;
+use docent_handlers::order_reader::OrderReader;
 use docent_handlers::quality::QualityHandlers;
 use docent_handlers::results::ResultsHandlers;
 use docent_handlers::scenarios::ScenarioHandlers;
@@ -35,6 +36,7 @@ pub trait HandlerGroups {
     fn imports(&self) -> ImportHandlers<'_>;
     fn items(&self) -> ItemHandlers<'_>;
     fn keys(&self) -> KeyHandlers<'_>;
+    fn order_reader(&self) -> OrderReader<'_>;
     fn quality(&self) -> QualityHandlers<'_>;
     fn recommendations(&self) -> RecommendHandlers<'_>;
     fn results(&self) -> ResultsHandlers<'_>;
@@ -91,6 +93,10 @@ impl HandlerGroups for Gateway {
 
     fn keys(&self) -> KeyHandlers<'_> {
         KeyHandlers::new(self)
+    }
+
+    fn order_reader(&self) -> OrderReader<'_> {
+        OrderReader::new(self)
     }
 
     fn quality(&self) -> QualityHandlers<'_> {

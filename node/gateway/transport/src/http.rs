@@ -9,7 +9,7 @@
 //! | `actions`, `json_types` | the methods of actions, and the objects and integers of JSON Schema |
 //! | `error`, `json` | conversion of errors and results into responses |
 //! | `short_deadline` | the status of a list that misses a very short deadline |
-//! | `data` | handlers for events, users and items |
+//! | `data`, `orders` | handlers for events, users, items and orders |
 //! | `collector` | handlers for Segment's and RudderStack's SDKs |
 //! | `collections` | handlers that create, describe and drop collections |
 //! | `listing` | handlers for pages of items, users and jobs |
@@ -37,6 +37,7 @@ mod json_types;
 mod keys;
 mod listing;
 mod model_uploads;
+mod orders;
 mod preconditions;
 pub mod query;
 pub mod recommend;
@@ -157,6 +158,8 @@ fn handler(route: Route) -> RouteHandler {
     match route {
         Route::PostEvents => boxed(data::post_events),
         Route::GetUserExport => boxed(user_export::get),
+        Route::PostOrders => boxed(orders::ingest),
+        Route::GetOrder => boxed(orders::get),
         Route::GetUserEvents => boxed(data::get_events),
         Route::DeleteItemEvents => boxed(data::delete_events_of_item),
         Route::DeleteEvent => boxed(data::delete_event),

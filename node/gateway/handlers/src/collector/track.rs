@@ -1,18 +1,22 @@
-//! Turns a tracked event into one event for each of its items.
+//! Turns a tracked event into one event for each of its items, or into an order.
 //!
 //! The order's id becomes the session id, because items count as bought together if their purchases have one session.
-//! The amount of a line becomes the event's value, which experiments add up as revenue.
+//! What was paid for a line, after its share of the order's discount, becomes the event's value.
 
 use super::translate::{CollectorMessage, id_text, is_unset};
 use super::unused::UnusedInMessage;
 use crate::event_mappings::is_purchase_type;
 use docent_api::collector::UnusedReason;
 use docent_gateway::data::events::EventInput;
+use docent_proto::convert::order::{UNKNOWN_TIME, extent_name, status_name};
+use docent_proto::v1;
+use docent_types::checkout::CHECKOUT_TYPE;
 use docent_types::currency::{CURRENCY_KEY, CurrencyCode};
 use docent_types::event::Event;
 use docent_types::experiment::{DEFAULT_REFUND_TYPES, SESSION_IS_ORDER};
 use docent_types::limits::MAX_NAME_BYTES;
-use docent_types::order_line::{CANCELLATION_TYPE, OrderSource};
+use docent_types::order::{Extent, OrderStatus};
+use docent_types::order_line::CANCELLATION_TYPE;
 use docent_types::schema::attribute::parse_number;
 use docent_types::schema::collector::CollectorMapping;
 use docent_types::schema::{EventType, Schema};
@@ -36,13 +40,31 @@ const SESSION_KEYS: &[&str] = &["session_id", "sessionId"];
 const RECOMMENDATION_KEYS: &[&str] = &["recommendation_id", "recommendationId"];
 const ORDER_AMOUNT_KEYS: &[&str] = &["revenue", "subtotal", "total"];
 
+/// Amounts that differ by less than this are equal, because shops round each of them.
+const AMOUNT_TOLERANCE: f64 = 0.015;
+/// The id of the refund that stands for the cancellation of a whole order.
+const CANCELLATION_ID: &str = "cancellation";
+
+/// What a server's call says about its order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OrderCall {
+    Completed,
+    Updated,
+    Cancelled,
+    Refunded,
+}
+
 /// The events of one message. What they share is kept once, so that a plan is no larger than its request.
 #[derive(Debug)]
 pub struct TrackedEvent {
     pub(super) message_index: u32,
     /// The fields that all events share. The event id is that of the message.
-    shared: EventInput,
+    pub(super) shared: EventInput,
     items: Vec<TrackedItem>,
+    /// Whether the message has a list of items, all of which are in `items`.
+    pub(super) has_whole_list: bool,
+    /// Set if the session is an order's number, and the message is stored as that order.
+    pub order_call: Option<OrderCall>,
     /// The amount of a refund that names an order but no item.
     pub(super) refunded_amount: Option<f64>,
 }
@@ -66,8 +88,8 @@ impl TrackedEvent {
         &self.shared.user_id
     }
 
-    pub(super) fn timestamp_ms(&self) -> Option<i64> {
-        self.shared.timestamp_ms
+    pub(super) fn with_order_call(self, order_call: Option<OrderCall>) -> TrackedEvent {
+        TrackedEvent { order_call, ..self }
     }
 
     pub fn session_id(&self) -> Option<&str> {
@@ -99,6 +121,72 @@ impl TrackedEvent {
             input.recommendation_id = item.recommendation_id.clone().or(input.recommendation_id);
             input
         })
+    }
+
+    /// Returns what a message with an `order_call` says about its order. `new_id` names a refund that has no id.
+    pub fn to_order(&self, now_ms: i64, new_id: impl FnOnce() -> String) -> v1::Order {
+        let EventInput { user_id, session_id, timestamp_ms, event_id, event_type, .. } = &self.shared;
+        let mut context = self.shared.context.clone();
+        context.remove(SESSION_IS_ORDER.0);
+        let mut order = v1::Order {
+            order_id: session_id.clone().unwrap_or_default(),
+            user_id: user_id.clone(),
+            time_ms: Some(timestamp_ms.unwrap_or(now_ms)),
+            time_kind: UNKNOWN_TIME.to_owned(),
+            changed_ms: *timestamp_ms,
+            currency: context.remove(CURRENCY_KEY).unwrap_or_default(),
+            extent: extent_name(Extent::Partial),
+            is_report: true,
+            ..v1::Order::default()
+        };
+        let lines = self.items.iter().map(|item| v1::OrderLine {
+            item_id: item.item_id.clone(),
+            paid: item.value,
+            recommendation_id: item
+                .recommendation_id
+                .clone()
+                .or_else(|| self.shared.recommendation_id.clone())
+                .unwrap_or_default(),
+            position: item.position,
+            context: context.clone(),
+            ..v1::OrderLine::default()
+        });
+        // It also cancels lines that other sources have, or that are still to come.
+        let cancellation = |status| v1::OrderRefund {
+            refund_id: CANCELLATION_ID.to_owned(),
+            status: status_name(status),
+            ..v1::OrderRefund::default()
+        };
+        match self.order_call {
+            None | Some(OrderCall::Completed) => {
+                order.time_kind.clear();
+                order.event_type = event_type.clone().unwrap_or_default();
+                order.lines = lines.collect();
+                order.refunds.push(cancellation(OrderStatus::Removed));
+            }
+            Some(OrderCall::Updated) => {
+                order.extent = extent_name(Extent::Whole);
+                order.event_type = event_type.clone().unwrap_or_default();
+                order.lines = lines.collect();
+            }
+            Some(OrderCall::Cancelled) => {
+                order.status = status_name(OrderStatus::Cancelled);
+                order.lines = lines.collect();
+                order.refunds.extend(self.items.is_empty().then(|| cancellation(OrderStatus::Cancelled)));
+            }
+            Some(OrderCall::Refunded) => {
+                let refund = v1::OrderRefund {
+                    refund_id: format!("message {}", event_id.clone().unwrap_or_else(new_id)),
+                    amount: self.refunded_amount.filter(|amount| *amount > 0.0).map(|amount| amount as f32),
+                    time_ms: order.time_ms,
+                    ..v1::OrderRefund::default()
+                };
+                let of_items =
+                    lines.map(|line| v1::OrderRefund { item_id: line.item_id, amount: line.paid, ..refund.clone() });
+                order.refunds = if self.items.is_empty() { vec![refund] } else { of_items.collect() };
+            }
+        }
+        order
     }
 }
 
@@ -208,6 +296,8 @@ pub(super) fn translate(
 
     let mut items = Vec::new();
     let mut missing_id_count = 0;
+    let paid_share =
+        if matches!(value_source, ValueSource::LineAmount) { paid_share(properties, location.entries) } else { 1.0 };
     for (list_number, entry) in (1..).zip(location.entries).take(max_events) {
         let Some(item_id) = location.item_id(entry) else {
             missing_id_count += 1;
@@ -216,7 +306,7 @@ pub(super) fn translate(
         items.push(TrackedItem {
             list_number: has_list.then_some(list_number),
             item_id,
-            value: reader.read_value(entry, &value_source).map(|value| value as f32),
+            value: reader.read_value(entry, &value_source).map(|value| (value * paid_share) as f32),
             position: reader.read(entry, &["position"], to_position),
             recommendation_id: if has_list { reader.read(entry, RECOMMENDATION_KEYS, id_text) } else { None },
         });
@@ -225,7 +315,9 @@ pub(super) fn translate(
 
     unused.add_count(UnusedReason::NoItem, message.fields["event"].as_str(), missing_id_count);
     unused.add_count(UnusedReason::OverLimit, Some("products"), location.entries.len().saturating_sub(max_events));
-    let mut tracked = TrackedEvent { items, ..translate_without_items(message, user_id, mapping, unused) };
+    let has_whole_list = has_list && location.entries.len() <= max_events;
+    let mut tracked =
+        TrackedEvent { items, has_whole_list, ..translate_without_items(message, user_id, mapping, unused) };
     if let Some(currency) = properties["currency"].as_str().and_then(CurrencyCode::parse)
         && tracked.items.iter().any(|item| item.value.is_some())
     {
@@ -263,15 +355,62 @@ pub(super) fn translate_without_items(
         let (key, value) = SESSION_IS_ORDER;
         shared.context.insert(key.to_owned(), value.to_owned());
     }
-    if has_order(message) {
-        shared.context.extend(OrderSource::Collector.context_entry());
-    }
     // A cancellation takes back the whole order, also if a discount has made its total less than its lines.
     let mut refunded_amount = None;
     if is_refund_of_whole_order(message, mapping) && mapping.event_type.as_deref() != Some(CANCELLATION_TYPE) {
         refunded_amount = reader.read(properties, ORDER_AMOUNT_KEYS, to_number).map(f64::abs);
     }
-    TrackedEvent { message_index: message.index, shared, items: Vec::new(), refunded_amount }
+    TrackedEvent {
+        message_index: message.index,
+        shared,
+        items: Vec::new(),
+        has_whole_list: false,
+        order_call: None,
+        refunded_amount,
+    }
+}
+
+/// Returns what is left of the prices of a message's items after its coupons and discounts, from 0 to 1.
+fn paid_share(properties: &Value, entries: &[Value]) -> f64 {
+    let amount = |key: &str| to_number(&properties[key]).map(f64::abs);
+    let price = |entry: &Value| Some(to_number(&entry["price"])? * to_number(&entry["quantity"]).unwrap_or(1.0));
+    let listed: f64 = entries.iter().filter_map(price).sum();
+    let tax = amount("tax").unwrap_or(0.0);
+    let total = amount("total").map(|total| total - amount("shipping").unwrap_or(0.0));
+    // Prices may or may not include the tax.
+    let is_total =
+        |goods: f64| total.is_some_and(|total| is_same_amount(total, goods) || is_same_amount(total - tax, goods));
+    let paid = match amount("discount").filter(|discount| *discount > 0.0) {
+        // The prices are already net of the discount.
+        Some(discount) if is_total(listed) && !is_total(listed - discount) => None,
+        Some(discount) => Some(listed - discount),
+        None => {
+            let stated = [amount("subtotal"), amount("revenue"), total.map(|total| total - tax)];
+            stated
+                .into_iter()
+                .flatten()
+                .find(|&paid| paid < listed - AMOUNT_TOLERANCE && !is_same_amount(paid + tax, listed))
+        }
+    };
+    paid.filter(|_| listed > 0.0).map_or(1.0, |paid| (paid / listed).clamp(0.0, 1.0))
+}
+
+fn is_same_amount(a: f64, b: f64) -> bool {
+    (a - b).abs() < AMOUNT_TOLERANCE
+}
+
+/// Returns `None` unless the message is a purchase or a refund that names its order.
+pub(super) fn find_order_call(
+    message: &CollectorMessage<'_>,
+    mapping: &CollectorMapping,
+    schema: &Schema,
+) -> Option<OrderCall> {
+    match mapping.event_type.as_deref().filter(|_| has_order(message))? {
+        CANCELLATION_TYPE => Some(OrderCall::Cancelled),
+        name if DEFAULT_REFUND_TYPES.contains(&name) => Some(OrderCall::Refunded),
+        // Whether a checkout is a sale depends on what else the shop reports.
+        name => (name != CHECKOUT_TYPE && is_purchase_type(schema, name)).then_some(OrderCall::Completed),
+    }
 }
 
 fn is_refund_with_order(message: &CollectorMessage<'_>, mapping: &CollectorMapping) -> bool {
@@ -279,7 +418,7 @@ fn is_refund_with_order(message: &CollectorMessage<'_>, mapping: &CollectorMappi
     is_refund && has_order(message)
 }
 
-fn has_order(message: &CollectorMessage<'_>) -> bool {
+pub(super) fn has_order(message: &CollectorMessage<'_>) -> bool {
     first_set(&message.fields["properties"], ORDER_KEYS).is_some_and(|(_, order_id)| id_text(order_id).is_some())
 }
 

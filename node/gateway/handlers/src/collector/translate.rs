@@ -4,7 +4,7 @@
 //! mean the same visitor, and no id that a browser has chosen can name a known user, even if a server passes it on.
 
 use super::body::{self, BodyKind};
-use super::track::{self, MAX_PRODUCTS, TrackedEvent};
+use super::track::{self, MAX_PRODUCTS, OrderCall, TrackedEvent};
 use super::traits::{self, AttributeChanges};
 use super::unused::{UnusedCounts, UnusedInMessage};
 use crate::event_mappings::EventMappings;
@@ -43,8 +43,6 @@ pub struct CollectorPlan {
     pub merges: Vec<VisitorMerge>,
     pub trait_updates: Vec<TraitUpdate>,
     pub tracked_events: Vec<TrackedEvent>,
-    /// Refunds whose items have to be looked up.
-    pub order_refunds: Vec<TrackedEvent>,
     pub unused: UnusedCounts,
 }
 
@@ -170,24 +168,35 @@ impl MessageTranslator<'_> {
 
     fn translate_track(&mut self, message: &CollectorMessage<'_>) -> Result<(), SkippedMessage> {
         let name = message.fields["event"].as_str().ok_or_else(|| SkippedMessage::malformed("event"))?;
-        let mapping =
-            self.mappings.find(name).ok_or_else(|| SkippedMessage::named(UnusedReason::UnmappedEvent, name))?;
+        let is_server = self.caller == CollectorCaller::Server;
+        let update = self.mappings.find_order_update(name).filter(|_| is_server && track::has_order(message));
+        let mapping = update.or_else(|| self.mappings.find(name));
+        let mapping = mapping.ok_or_else(|| SkippedMessage::named(UnusedReason::UnmappedEvent, name))?;
         if mapping.event_type.is_none() {
             return Err(SkippedMessage::named(UnusedReason::IgnoredEvent, name));
         }
         let user_id = self.find_subject(message)?;
 
         let mut unused = self.plan.unused.for_message(message.index);
-        // A browser must not be able to start a search of a user's whole history.
-        if self.caller == CollectorCaller::Server && track::is_refund_of_whole_order(message, mapping) {
-            self.plan.order_refunds.push(track::translate_without_items(message, user_id, mapping, &mut unused));
+        // A browser's call is a claim, which changes no order.
+        let mut order_call = track::find_order_call(message, mapping, self.schema).filter(|_| is_server);
+        if order_call.is_some() && track::is_refund_of_whole_order(message, mapping) {
+            let tracked = track::translate_without_items(message, user_id, mapping, &mut unused);
+            self.plan.tracked_events.push(tracked.with_order_call(order_call));
             return Ok(());
         }
         let max_events = self.remaining_event_count.min(MAX_PRODUCTS);
         let tracked = track::translate(message, user_id, mapping, self.schema, max_events, &mut unused);
+        if update.is_some() {
+            // It replaces the order, and so must have all of it.
+            if order_call != Some(OrderCall::Completed) || !tracked.has_whole_list {
+                return Err(SkippedMessage::named(UnusedReason::IgnoredEvent, name));
+            }
+            order_call = Some(OrderCall::Updated);
+        }
         if tracked.event_count() > 0 {
             self.remaining_event_count -= tracked.event_count();
-            self.plan.tracked_events.push(tracked);
+            self.plan.tracked_events.push(tracked.with_order_call(order_call));
         }
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! Undoes an import in steps, for `docent imports undo`, the console and the clients.
 //!
-//! The steps delete the import's events shard by shard, and then revert its changes to items. The position is in the
-//! client's cursor, so any node can run the next step, and every step can be repeated.
+//! The steps restore the events that the import has replaced, delete those that it has added, and then revert its
+//! changes to items. The position is in the client's cursor, so any node can run the next step, and every step can be
+//! repeated.
 
 use super::ImportHandlers;
 use crate::event_deleter::{EventDeleter, StoredEventIds};
@@ -11,12 +12,15 @@ use docent_api::text::pluralize;
 use docent_gateway::Gateway;
 use docent_gateway::data::export::{ShardExporter, unexpected_page_error};
 use docent_gateway::data::list_cursor::ListCursorCodec;
-use docent_proto::internal::shard::{ExportKind, ExportPage};
+use docent_gateway::data::users::UserAccess;
+use docent_proto::internal::shard::{ExportKind, ExportPage, unexpected_shard_response};
 use docent_runtime::Deadline;
+use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::Event;
 use docent_types::import::{ITEMS_SOURCE_PREFIX, ImportEntry};
 use docent_types::limits::MAX_BATCH_SIZE;
-use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SLOTS, Slot};
+use docent_types::upgrade::Feature;
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SLOTS, ShardId, Slot, SlotRange};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -24,13 +28,14 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 /// How long a step deletes events before it may end with some left.
-const MIN_STEP_TIME: Duration = Duration::from_secs(2);
+const MIN_STEP_TIME: Duration = Duration::from_secs(5);
 /// How long a step relies on having released an item. The item shards watch a released stub for ten minutes.
 const MAX_RELEASE_AGE: Duration = Duration::from_secs(60);
 
-/// The state of an undo between two requests. All slots before the two given ones are done.
+/// The state of an undo between two requests. All slots before the given ones are done.
 #[derive(Default, Serialize, Deserialize)]
 struct UndoCursor {
+    restored_slot: u16,
     user_slot: u16,
     item_slot: u16,
     counts: UndoCounts,
@@ -112,7 +117,7 @@ impl<'a> ImportHandlers<'a> {
 
     async fn undo_step(self, request: UndoImportRequest) -> Result<UndoImportProgress> {
         let UndoImportRequest { number, cursor, dry_run: is_dry_run } = request;
-        let imports = self.list_imports().await?;
+        let mut imports = self.list_imports().await?;
         let entry = find_entry(&imports, number)?;
         let has_only_items = entry.is_some_and(|entry| entry.source.starts_with(ITEMS_SOURCE_PREFIX));
         // A real undo that continued a dry run would skip what that has only counted.
@@ -123,7 +128,10 @@ impl<'a> ImportHandlers<'a> {
             None => UndoCursor::default(),
         };
 
-        if cursor.user_slot < SLOTS && !has_only_items {
+        let can_restore = self.gateway.newest_metadata().supports(Feature::TypedOrders);
+        if cursor.restored_slot < SLOTS && cursor.user_slot == 0 && can_restore && !has_only_items {
+            self.restore_events(number, &imports, is_dry_run, &mut cursor).await?;
+        } else if cursor.user_slot < SLOTS && !has_only_items {
             self.undo_events(number, &imports, is_dry_run, &mut cursor).await?;
         } else if cursor.item_slot < SLOTS {
             let step = self.undo_item_import(number, cursor.item_slot.into(), is_dry_run).await?;
@@ -139,12 +147,13 @@ impl<'a> ImportHandlers<'a> {
                     "import {number} has not finished: if it is still running, stop it and undo it again"
                 ));
             }
-            if let Some(entry) = entry
+            notes.extend(self.undo_declarations(&mut imports, number, is_dry_run).await?);
+            if let Some(entry) = find_entry(&imports, number)?
                 && !is_dry_run
                 && cursor.counts.expired_items == 0
             {
                 let undone = ImportEntry { undone_ms: Some(self.gateway.clock().now_ms()), ..entry.clone() };
-                self.record_import(undone).await.map_err(|error| {
+                self.write_entry(undone).await.map_err(|error| {
                     let message = format!("import {number} is undone, but not yet listed as such: {}", error.message);
                     Error { message, ..error }
                 })?;
@@ -152,6 +161,52 @@ impl<'a> ImportHandlers<'a> {
             return Ok(UndoImportProgress { next_cursor: None, counts: cursor.counts, notes });
         }
         Ok(UndoImportProgress { next_cursor: Some(cursors.encode(&cursor)), counts: cursor.counts, notes: Vec::new() })
+    }
+
+    /// Restores what the import has replaced or removed, from the cursor's slot on.
+    async fn restore_events(
+        self,
+        number: u32,
+        imports: &[ImportEntry],
+        is_dry_run: bool,
+        cursor: &mut UndoCursor,
+    ) -> Result<()> {
+        self.gateway.principal().authorize(Operation::ExportEvents)?;
+        self.gateway.principal().check_roles(Operation::DeleteUserEvents)?;
+        let undone_imports =
+            Vec::from_iter(imports.iter().filter(|entry| entry.undone_ms.is_some()).map(|entry| entry.number));
+        let step_end = self.gateway.clock().monotonic() + MIN_STEP_TIME;
+        while cursor.restored_slot < SLOTS && self.gateway.clock().monotonic() < step_end {
+            let (shard, end) = self.user_shard_at(cursor.restored_slot)?;
+            let slots = SlotRange { first: cursor.restored_slot, end };
+            let command = UserCommand::RestoreReplaced {
+                import: number,
+                undone_imports: undone_imports.clone(),
+                slots,
+                is_dry_run,
+            };
+            let progress = match UserAccess::new(self.gateway)
+                .write_user_shard(shard, command, self.gateway.write_deadline())
+                .await
+            {
+                Ok(UserOutcome::Restored(progress)) => progress,
+                Err(error) if error.is_shard_retired() => continue,
+                Ok(UserOutcome::Rejected(error)) | Err(error) => return Err(error),
+                Ok(_) => return Err(unexpected_shard_response(shard)),
+            };
+            cursor.counts.restored_events += progress.event_count;
+            cursor.counts.restored_orders += progress.order_count;
+            cursor.restored_slot = progress.next_slot.unwrap_or(slots.end);
+        }
+        Ok(())
+    }
+
+    /// Returns the user shard that has a slot, and the end of its slots.
+    fn user_shard_at(self, slot: u16) -> Result<(ShardId, u16)> {
+        match self.gateway.metadata_view()?.collection.shard_for_slot(Keyspace::Users, Slot(slot)) {
+            Some(shard) => Ok((shard.id, shard.slots.end)),
+            None => Err(Error::new(ErrorKind::Unavailable, "the cluster has no user shards yet")),
+        }
     }
 
     /// Deletes the import's events from the cursor's shard on, and advances the cursor past each shard in which none are
@@ -168,16 +223,16 @@ impl<'a> ImportHandlers<'a> {
         let step_start = clock.monotonic();
         let mut deleter = BatchDeleter::new(self.gateway);
         loop {
-            let view = self.gateway.metadata_view()?;
-            let Some(shard) = view.collection.shard_for_slot(Keyspace::Users, Slot(cursor.user_slot)) else {
-                return Err(Error::new(ErrorKind::Unavailable, "the cluster has no user shards yet"));
-            };
+            let (shard, end_slot) = self.user_shard_at(cursor.user_slot)?;
+            let mut kept_count = 0;
             let kind = ExportKind::Events { import: Some(number) };
             let deadline = Deadline::after(Duration::from_millis(self.gateway.settings().export_deadline_ms));
-            let mut pages = ShardExporter::new(self.gateway).export_slots_of(shard.id, kind, None, deadline).await?;
+            let mut pages = ShardExporter::new(self.gateway).export_slots_of(shard, kind, None, deadline).await?;
             while let Some(page) = pages.try_next().await? {
                 let ExportPage::Events(mut events) = page else { return Err(unexpected_page_error()) };
+                let scanned_count = events.len();
                 events.retain(|event| !event.imports().any(|other| keeps_shared_events(imports, other, number)));
+                kept_count += (scanned_count - events.len()) as u64;
                 if is_dry_run {
                     cursor.counts.deleted_events += events.len() as u64;
                     continue;
@@ -197,7 +252,8 @@ impl<'a> ImportHandlers<'a> {
                 }
             }
             cursor.counts.deleted_events += deleter.flush().await?;
-            cursor.user_slot = shard.slots.end;
+            cursor.counts.kept_events += kept_count;
+            cursor.user_slot = end_slot;
             // Shards have mostly the same items, which another step would release again.
             if cursor.user_slot >= SLOTS || clock.monotonic().saturating_sub(step_start) >= MIN_STEP_TIME {
                 return Ok(());
@@ -236,18 +292,21 @@ fn describe_overlapping_imports(imports: &[ImportEntry], number: u32) -> Vec<Str
     let mut notes = Vec::new();
     if let Some(entry) = imports.iter().find(|entry| entry.number == number && entry.duplicate > 0) {
         notes.push(format!(
-            "import {number} skipped {}; those that earlier imports stored stay until these are undone too, which \
-             must be repeated for one that is no longer listed",
+            "import {number} skipped {}; what was stored before it stays until its own import is undone too",
             pluralize(entry.duplicate, "duplicate")
         ));
     }
     for later in imports {
         if later.number > number && later.duplicate > 0 && later.undone_ms.is_none() {
             notes.push(format!(
-                "import {} skipped {}; events that it shares with import {number} stay until it is undone too, \
-                 unless release 0.1.0 ran it or eight newer imports had them",
+                "import {} skipped {}; events that it shares with import {number} stay until it is undone too",
                 later.number,
                 pluralize(later.duplicate, "duplicate")
+            ));
+        } else if later.number > number && later.finished_ms.is_none() && later.undone_ms.is_none() {
+            notes.push(format!(
+                "import {} has not finished; events that it shares with import {number} stay until it is undone too",
+                later.number
             ));
         }
     }

@@ -232,7 +232,7 @@ impl EventIngester<'_> {
         for range in batch::proposal_ranges(direct.events.iter().map(batch::estimate_event_bytes)) {
             let batch_indexes = &direct.batch_indexes[range.clone()];
             let events = &direct.events[range.clone()];
-            let batch_key = self.batch_key.filter(|_| is_first_round);
+            let batch_key = self.attempt.map(|attempt| attempt.batch_key).filter(|_| is_first_round);
             // A second proposal with the same ids is no retry of the first.
             let retry_key = batch_key.map(|key| retry_key(key, events)).filter(|key| used_keys.insert(*key));
             let proposal = EventProposal { shard, events, policy, links: &[], retry_key, deadline };

@@ -14,6 +14,7 @@ use crate::identity::browser::{check_browser_limit, permission_denied, redact_er
 use crate::routing::splits::retry_after_splits;
 use docent_runtime::Deadline;
 use docent_types::append::AppendPolicy;
+use docent_types::checkout::EventSender;
 use docent_types::event::Event;
 use docent_types::event_source::BROWSER_SOURCE;
 use docent_types::limits::MAX_EVENT_ID_BYTES;
@@ -80,6 +81,7 @@ impl EventIngester<'_> {
     /// Writes the events, and fails unless each has a final outcome. Events about unknown items get no result. The
     /// results must not reach the browser.
     pub(super) async fn append_browser_events(self, mut events: IndexedEvents) -> Result<IndexedResults> {
+        self.gateway.report_sales(&events, EventSender::Browser).await;
         let deadline = self.gateway.write_deadline();
         let mut permit = self.gateway.acquire_shard_permit(ShardWork::EventWrite(events.len()), deadline).await?;
         self.replace_product_ids(&mut events, deadline).await;

@@ -6,6 +6,7 @@
 use super::browser::convert_browser_event;
 use super::{EventConverter, EventIngester, EventInput, IndexedEvents, IngestOutcome};
 use docent_api::collector::UnusedReason;
+use docent_proto::v1;
 use docent_types::append::AppendPolicy;
 use docent_types::retention::EventRetention;
 use docent_types::{Error, ErrorKind, Result};
@@ -64,6 +65,17 @@ impl<'a> EventIngester<'a> {
             outcomes[batch_index] = self.to_collected_outcome(result.outcome)?;
         }
         Ok(outcomes)
+    }
+
+    /// Returns the final outcome of an order.
+    ///
+    /// # Errors
+    /// The same as [`Self::ingest_collected`].
+    pub fn to_collected_order_outcome(self, result: v1::OrderResult) -> Result<CollectedOutcome> {
+        let refusals = [IngestOutcome::NotCollected, IngestOutcome::Erased, IngestOutcome::Expired];
+        let refusal = refusals.into_iter().find(|refusal| refusal.name() == result.outcome);
+        let failure = result.error.map(|error| IngestOutcome::Rejected(error.into()));
+        self.to_collected_outcome(failure.or(refusal).unwrap_or(IngestOutcome::Accepted))
     }
 
     fn to_collected_outcome(self, outcome: IngestOutcome) -> Result<CollectedOutcome> {

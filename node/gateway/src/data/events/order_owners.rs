@@ -1,4 +1,4 @@
-//! Gives each order of a batch one owner before its events are written.
+//! Gives each order of a batch one owner before it is written.
 //!
 //! The gateway asks the directory who has the orders, and reads the copies of other users. It copies what must move,
 //! removes the originals, and only then writes the batch. No step leaves a state of its own: after a crash both users
@@ -7,26 +7,23 @@
 mod decision;
 
 use super::{EventIngester, EventResult, IndexedEvents, IndexedResults, IngestOutcome, fail_all};
-use crate::data::order_directory::{self, OrderMatches};
-use crate::identity::pseudonyms::IdTranslator;
+use crate::data::order_directory::{self, HeldOrders, OrderMatches};
 use crate::routing::metadata_view::MetadataView;
-use crate::routing::router::RetryPolicy;
-use crate::routing::shard_map::ShardMap;
 use crate::routing::splits::retry_after_splits;
-use decision::{IncomingOrder, OrderCopy, OrderErasure, OwnerKind, store_of};
-use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
+use decision::{OrderCopy, OrderErasure, OwnerKind, OwnerQuestion};
 use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
 use docent_types::append::AppendPolicy;
-use docent_types::codec::encoded_len;
 use docent_types::event::{Event, EventKind};
-use docent_types::event_source::Origin;
+use docent_types::event_source::{LaterImports, Origin};
+use docent_types::experiment::DEFAULT_REFUND_TYPES;
 use docent_types::import::CONNECTOR_SOURCE_PREFIX;
-use docent_types::order_line::{LINE_ID_PREFIX, OrderLine, Removal, Revision};
+use docent_types::order::{Extent, Order, OrderTime};
+use docent_types::order_line::{OrderLine, Removal, Revision};
 use docent_types::order_owner::{
-    HeldOrder, MAX_MATCHES, NamedOrder, OrderHint, OrderHolder, OrderKey, OrderLocation, OrderRead,
+    HeldOrder, MAX_MATCHES, NamedOrder, OrderHint, OrderHolder, OrderKey, OrderLocation, OrderRead, REPORT_WINDOW_S,
 };
-use docent_types::{Error, ErrorKind, EventId, Keyspace, Result, UserId};
+use docent_types::{Error, ErrorKind, EventId, ItemId, Result, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -36,121 +33,209 @@ const MAX_REPORT_SEARCH_WAIT: Duration = Duration::from_millis(500);
 const MAX_REPORT_REGISTRATION_WAIT: Duration = Duration::from_millis(250);
 /// With more holders than this in the window, a number repeats so often that only a precise time identifies an order.
 const MAX_NEARBY_HOLDERS: usize = 6;
-/// The offsets of all time zones are multiples of this.
-const ZONE_OFFSET_STEP_S: u64 = 15 * 60;
-/// The most orders that one call reads.
-const MAX_READS_PER_CALL: usize = 256;
-/// The most bytes of stored orders that one batch may read.
-const MAX_HELD_BYTES: usize = 64 << 20;
+/// How long before a refund that lacks its order's time the order is searched under other users, in seconds.
+const MAX_LOOKBACK_S: u64 = 30 * 86_400;
 
-/// The events of a batch that have the same user, order and store.
-struct BatchOrder {
-    /// Their positions among the batch's valid events; at least one.
-    positions: Vec<usize>,
-    /// Where the events are stored if they stay with their user.
-    location: OrderLocation,
-    has_precise_time: bool,
-    ordered_s: u64,
-    first_event_id: EventId,
+/// Says that a user has an order. It is what a typed order and the events of one have in common.
+pub(super) struct OrderClaim<'a> {
+    owner: &'a UserId,
+    order: NamedOrder<'a>,
+    store: Option<&'a str>,
+    import: Option<u32>,
+    changed_ms: Option<i64>,
+    /// True if it states what the order is now, and so may take it from another customer.
+    replaces: bool,
+    /// False for events that only need their hint, such as those of an export.
+    needs_search: bool,
+    /// The time in seconds of a refund or another change that does not say when its order was placed.
+    follows_order_until_s: Option<u64>,
+    lines: Vec<ClaimedLine<'a>>,
 }
 
-type HeldOrders = BTreeMap<OrderRead, HeldOrder>;
+struct ClaimedLine<'a> {
+    event_id: &'a EventId,
+    /// `None` for a line that has lost its product, and for the refund of a whole order.
+    item_id: Option<&'a ItemId>,
+}
 
-/// What must happen before a batch is written. Its events are named by their positions.
+/// Where the order of a claim is stored.
+#[derive(Clone, Debug)]
+pub(super) enum Ownership {
+    Stays,
+    /// With the claim's user, who has taken it over.
+    Moved,
+    Other(UserId),
+    /// Nowhere, because these holders were erased with it.
+    Erased(Vec<OrderHolder>),
+}
+
+/// What must happen before a batch is written.
 #[derive(Default)]
-struct OwnerChanges {
+pub(super) struct OwnerPlan {
+    /// One for each claim.
+    pub(super) owners: Vec<Ownership>,
     /// Stored events under their new owners.
     copies: Vec<Event>,
     removals: BTreeMap<(UserId, EventId), Event>,
-    /// The events whose order stays with another user.
-    redirected: BTreeMap<usize, UserId>,
-    /// The events whose order moves to their user.
-    moved: BTreeSet<usize>,
-    erased: BTreeSet<usize>,
     /// The hints that are still to be written.
-    hints: BTreeSet<OrderHint>,
+    pub(super) hints: BTreeSet<OrderHint>,
 }
 
-impl OwnerChanges {
-    /// Adds the hints that the batch and the copies need, except those in `known`.
-    fn with_hints(mut self, view: &MetadataView, events: &IndexedEvents, known: &OrderMatches) -> OwnerChanges {
-        let mut orders = Vec::new();
-        for (position, (_, event)) in events.iter().enumerate() {
-            if !self.erased.contains(&position) && !event.is_line_removal() {
-                let owner = self.redirected.get(&position).unwrap_or(&event.user_id);
-                orders.extend(NamedOrder::from_event(event).zip(Some(owner)));
+/// The reads that may find the order of one claim, each with [`OrderHint::is_report`].
+type CandidateReads = BTreeMap<OrderRead, bool>;
+
+impl<'a> OrderClaim<'a> {
+    /// Returns `None` for an order without a number.
+    pub(super) fn from_order(order: &'a Order) -> Option<OrderClaim<'a>> {
+        let time_s = u64::try_from(order.time.timestamp_ms() / 1_000).unwrap_or(0);
+        let is_undated = matches!(order.time, OrderTime::Unknown(_));
+        let ordered_s = if is_undated { 0 } else { time_s };
+        let lines = order.lines.iter().map(|line| ClaimedLine {
+            event_id: &line.event_id,
+            item_id: (!line.lacks_product_id).then_some(&line.item_id),
+        });
+        let refunds = order.refunds.iter();
+        let refunds =
+            refunds.map(|refund| ClaimedLine { event_id: &refund.event_id, item_id: refund.item_id.as_ref() });
+        Some(OrderClaim {
+            owner: &order.owner,
+            order: NamedOrder { name: order.number.as_deref()?, ordered_s, is_report: order.is_report },
+            store: order.store.as_deref(),
+            import: order.import,
+            changed_ms: order.changed_ms,
+            replaces: !order.is_report || order.extent == Extent::Whole,
+            needs_search: true,
+            follows_order_until_s: (is_undated && (order.is_report || order.lines.is_empty())).then_some(time_s),
+            lines: lines.chain(refunds).collect(),
+        })
+    }
+
+    /// Returns `None` for an event of no order.
+    fn from_event(event: &'a Event, should_replace: bool) -> Option<OrderClaim<'a>> {
+        let order = NamedOrder::from_event(event)?;
+        let line = event.order();
+        let is_refund = order.is_report && DEFAULT_REFUND_TYPES.contains(&&*event.event_type);
+        let item_id = line.is_none_or(|line| !line.lacks_product_id).then_some(&event.item_id);
+        Some(OrderClaim {
+            owner: &event.user_id,
+            order,
+            store: line.and_then(|line| line.store.as_deref()),
+            import: event.import,
+            changed_ms: line.and_then(OrderLine::changed_ms),
+            replaces: should_replace && !is_refund,
+            // The session of any other event may be a visit.
+            needs_search: (should_replace && event.is_line_state() && !event.is_line_removal())
+                || (order.is_report && event.import.is_none()),
+            follows_order_until_s: is_refund.then_some(order.ordered_s),
+            lines: vec![ClaimedLine { event_id: &event.event_id, item_id }],
+        })
+    }
+
+    /// Returns the times around which the directory is searched.
+    fn searched_orders(&self) -> impl Iterator<Item = NamedOrder<'a>> {
+        let order = self.order;
+        let earlier_times = self.follows_order_until_s.into_iter().flat_map(|until_s| {
+            (until_s.saturating_sub(MAX_LOOKBACK_S)..=until_s).rev().step_by(2 * REPORT_WINDOW_S as usize)
+        });
+        let times = std::iter::once(order.ordered_s).chain(earlier_times);
+        let needs_search = self.needs_search;
+        times.filter(move |_| needs_search).map(move |ordered_s| NamedOrder { ordered_s, ..order })
+    }
+}
+
+/// A claim with its place in the directory.
+struct LocatedClaim<'a> {
+    claim: &'a OrderClaim<'a>,
+    hint: OrderHint,
+    /// An id that no stored event has, for a claim without lines.
+    absent_id: &'a EventId,
+}
+
+impl LocatedClaim<'_> {
+    /// There are no reads if only the claim's own user has had the order, as is usual.
+    fn choose_reads(
+        &self,
+        matches: &OrderMatches,
+        in_batch: &BTreeSet<OrderLocation>,
+        held: &HeldOrders,
+    ) -> CandidateReads {
+        let own = self.hint.location;
+        let mut hints = Vec::new();
+        for searched in self.claim.searched_orders() {
+            let key = OrderKey(own.key.0 - self.claim.order.ordered_s + searched.ordered_s);
+            hints.extend(matches.get(&key).into_iter().flatten());
+        }
+        let holders: BTreeSet<OrderHolder> = hints.iter().map(|hint: &&OrderHint| hint.location.holder).collect();
+        if holders.len() > MAX_NEARBY_HOLDERS || hints.len() > MAX_MATCHES {
+            hints.retain(|hint| self.claim.order.has_precise_time() && hint.location.key == own.key);
+        }
+        let mut reads = CandidateReads::new();
+        if hints.len() > MAX_MATCHES || holders.iter().all(|holder| *holder == own.holder) {
+            return reads;
+        }
+        let follows_order = self.claim.follows_order_until_s.is_some();
+        for hint in hints.into_iter().chain([&self.hint]) {
+            let read = self.read_at(hint.location, held);
+            // A batch that has a number under two users has two orders.
+            let is_other_order = [hint.location, OrderLocation { key: read.key, holder: read.holder }]
+                .iter()
+                .any(|location| location.holder == own.holder || in_batch.contains(location));
+            if follows_order || hint.location == own || !is_other_order {
+                reads.insert(read, hint.is_report);
             }
         }
-        for event in &self.copies {
-            orders.extend(NamedOrder::from_event(event).zip(Some(&event.user_id)));
+        reads
+    }
+
+    /// Returns the read of a location, or that of its account if `held` shows that its holder is an alias.
+    fn read_at(&self, OrderLocation { key, holder }: OrderLocation, held: &HeldOrders) -> OrderRead {
+        let ordered_s = self.claim.order.ordered_s.wrapping_add(key.0).wrapping_sub(self.hint.location.key.0);
+        let event_id = self.claim.lines.first().map_or(self.absent_id, |line| line.event_id).clone();
+        let read = OrderRead { holder, key, ordered_s, event_id };
+        match held.get(&read) {
+            Some(&HeldOrder::Merged(account)) => OrderRead { holder: account, ..read },
+            _ => read,
         }
-        orders.dedup();
-        for (order, owner) in orders {
-            let hint = view.hasher().order_hint(order, owner.as_str());
-            if !known.get(&hint.location.key).is_some_and(|hints| hints.contains(&hint)) {
-                self.hints.insert(hint);
-            }
-        }
-        self
     }
 }
 
 impl EventIngester<'_> {
-    /// Writes a backend's batch, so that each of its orders ends with one owner.
+    /// Writes a backend's events, so that each of their orders ends with one owner.
     pub(super) async fn append_with_one_owner(
         self,
         mut events: IndexedEvents,
         policy: AppendPolicy,
         deadline: Deadline,
     ) -> Result<IndexedResults> {
-        let mut order_indexes = Vec::new();
-        let mut is_checkout = policy != AppendPolicy::FromExport;
-        for (batch_index, event) in &events {
-            if NamedOrder::from_event(event).is_some() {
-                order_indexes.push(*batch_index);
-                is_checkout &= event.import.is_none() && !event.is_line_state();
-            }
-        }
-        if order_indexes.is_empty() {
+        let (claims, claim_indexes) = group_events(&events, policy);
+        if claims.is_empty() {
             return self.pack_and_append(events, policy, deadline).await;
         }
-        if policy == AppendPolicy::Replace {
-            keep_former_owners(&mut events, &mut self.gateway.id_translator())?;
-        }
+        let is_checkout = policy != AppendPolicy::FromExport
+            && claim_indexes
+                .keys()
+                .all(|&position| events[position].1.import.is_none() && !events[position].1.is_line_state());
+        let settled = Box::pin(self.settle_owners(&claims, is_checkout, deadline)).await;
 
         let mut results = IndexedResults::new();
         let mut moved_indexes = BTreeSet::new();
-        let mut hints = BTreeSet::new();
-        match Box::pin(self.change_owners(&events, is_checkout, policy, deadline)).await {
-            Ok(changes) => {
-                hints = changes.hints;
-                for (position, owner) in changes.redirected {
-                    events[position].1.user_id = owner;
+        for (position, claim_index) in claim_indexes {
+            let (batch_index, event) = &mut events[position];
+            match settled.as_ref().map(|plan| &plan.owners[claim_index]) {
+                Ok(Ownership::Stays) => {}
+                Ok(Ownership::Moved) => moved_indexes.extend([*batch_index]),
+                Ok(Ownership::Other(owner)) => event.user_id = owner.clone(),
+                Ok(Ownership::Erased(_)) => {
+                    results.push((*batch_index, EventResult { outcome: IngestOutcome::Erased, log_position: None }));
                 }
-                moved_indexes.extend(changes.moved.iter().map(|&position| events[position].0));
-                for position in changes.erased {
-                    let result = EventResult { outcome: IngestOutcome::Erased, log_position: None };
-                    results.push((events[position].0, result));
-                }
-            }
-            Err(mut error) => {
-                if error.kind == ErrorKind::DeadlineExceeded {
-                    error.kind = ErrorKind::Unavailable;
-                }
-                results = fail_all(&order_indexes, &error);
+                Err(error) => results.extend(fail_all(&[*batch_index], error)),
             }
         }
         let finished_indexes: BTreeSet<usize> = results.iter().map(|(batch_index, _)| *batch_index).collect();
-        if !finished_indexes.is_empty() {
-            events.retain(|(batch_index, _)| !finished_indexes.contains(batch_index));
-        }
+        events.retain(|(batch_index, _)| !finished_indexes.contains(batch_index));
 
-        let registration =
-            order_directory::register(self.gateway, hints, deadline.at_most(MAX_REPORT_REGISTRATION_WAIT));
-        let (appended, registered) = futures::join!(self.pack_and_append(events, policy, deadline), registration);
-        if let Err(error) = registered {
-            tracing::warn!(%error, "could not register reported orders; if their lines name another user, they may count twice until they are reported again");
-        }
+        let registration = self.register_late(settled.map(|plan| plan.hints).unwrap_or_default(), deadline);
+        let (appended, ()) = futures::join!(self.pack_and_append(events, policy, deadline), registration);
         for (batch_index, mut result) in appended? {
             // The shard has just received the moved line, but for the client its owner has changed.
             if result.outcome == IngestOutcome::Duplicate && moved_indexes.contains(&batch_index) {
@@ -161,269 +246,166 @@ impl EventIngester<'_> {
         Ok(results)
     }
 
-    /// Moves the stored events, and returns what remains to be done to the batch.
-    async fn change_owners(
+    /// Decides on the owners, registers them and moves the stored events. A checkout that moves nothing leaves its hints
+    /// for [`Self::register_late`], and goes on if the directory does not respond.
+    pub(super) async fn settle_owners(
         self,
-        events: &IndexedEvents,
+        claims: &[OrderClaim<'_>],
         is_checkout: bool,
-        policy: AppendPolicy,
         deadline: Deadline,
-    ) -> Result<OwnerChanges> {
+    ) -> Result<OwnerPlan> {
         let search_deadline = if is_checkout { deadline.at_most(MAX_REPORT_SEARCH_WAIT) } else { deadline };
-        let planned = retry_after_splits(|| self.prepare_changes(events, is_checkout, policy, search_deadline)).await;
-        let mut changes = match planned {
-            Err(error) if is_checkout => {
-                tracing::warn!(%error, "could not search for other owners of reported orders; they may count twice until their lines are imported again");
-                let view = self.gateway.metadata_view()?;
-                return Ok(OwnerChanges::default().with_hints(&view, events, &OrderMatches::new()));
+        let settled = async {
+            let mut plan = match self.plan_owners(claims, search_deadline).await {
+                Err(error) if is_checkout => {
+                    tracing::warn!(%error, "could not search for other owners of reported orders; they may count twice until their lines are imported again");
+                    let view = self.gateway.metadata_view()?;
+                    let hints = claims.iter().map(|claim| view.hasher().order_hint(claim.order, claim.owner.as_str()));
+                    let owners = vec![Ownership::Stays; claims.len()];
+                    return Ok(OwnerPlan { owners, hints: hints.collect(), ..OwnerPlan::default() });
+                }
+                plan => plan?,
+            };
+            if !is_checkout || !plan.copies.is_empty() {
+                order_directory::register(self.gateway, std::mem::take(&mut plan.hints), deadline).await?;
             }
-            planned => planned?,
+            // As in a merge, events are dropped if their new owner was erased or has opted out.
+            self.write_all(std::mem::take(&mut plan.copies), AppendPolicy::Keep, deadline).await?;
+            let removals = std::mem::take(&mut plan.removals).into_values().collect();
+            // An event that was no longer there may live on under a third id, for example after a merge.
+            if self.write_all(removals, AppendPolicy::Replace, deadline).await?.contains(&IngestOutcome::Duplicate) {
+                let message = "an order changed its owner during this request; try again";
+                return Err(Error::new(ErrorKind::Unavailable, message));
+            }
+            Ok(plan)
         };
+        settled.await.map_err(|error: Error| match error.kind {
+            ErrorKind::DeadlineExceeded => Error { kind: ErrorKind::Unavailable, ..error },
+            _ => error,
+        })
+    }
 
-        // As in a merge, events are dropped if their new owner was erased or has opted out.
-        let copies = std::mem::take(&mut changes.copies);
-        self.write_all(copies, AppendPolicy::Keep, deadline).await?;
-        let removals: Vec<Event> = std::mem::take(&mut changes.removals).into_values().collect();
-        let results = self.write_all(removals, AppendPolicy::Replace, deadline).await?;
-        // An event that was no longer there may live on under a third id, for example after a merge.
-        if results.iter().any(|(_, result)| result.outcome == IngestOutcome::Duplicate) {
-            return Err(Error::new(
-                ErrorKind::Unavailable,
-                "an order changed its owner during this request; try again",
-            ));
+    /// Writes the hints of a checkout, which does not depend on them.
+    pub(super) async fn register_late(self, hints: BTreeSet<OrderHint>, deadline: Deadline) {
+        let deadline = deadline.at_most(MAX_REPORT_REGISTRATION_WAIT);
+        if let Err(error) = order_directory::register(self.gateway, hints, deadline).await {
+            tracing::warn!(%error, "could not register reported orders; if their lines name another user, they may count twice until they are reported again");
         }
-        Ok(changes)
     }
 
     /// Writes events that the client has not sent, and fails unless a shard has decided on each.
-    async fn write_all(self, events: Vec<Event>, policy: AppendPolicy, deadline: Deadline) -> Result<IndexedResults> {
-        let events: IndexedEvents = events.into_iter().enumerate().collect();
-        let results = EventIngester::new(self.gateway).append_events(events, policy, deadline).await?;
+    pub(super) async fn write_all(
+        self,
+        events: Vec<Event>,
+        policy: AppendPolicy,
+        deadline: Deadline,
+    ) -> Result<Vec<IngestOutcome>> {
+        let events = events.into_iter().enumerate().collect();
+        let mut results = EventIngester::new(self.gateway).append_events(events, policy, deadline).await?;
         if let Some(error) = results.iter().find_map(|(_, result)| result.outcome.error()) {
             return Err(Error { field: None, ..error.clone() });
         }
-        Ok(results)
+        results.sort_by_key(|(index, _)| *index);
+        Ok(results.into_iter().map(|(_, result)| result.outcome).collect())
     }
 
-    /// Decides on the owners and registers them. Only a checkout that moves nothing leaves its hints for later.
-    async fn prepare_changes(
-        self,
-        events: &IndexedEvents,
-        is_checkout: bool,
-        policy: AppendPolicy,
-        deadline: Deadline,
-    ) -> Result<OwnerChanges> {
+    /// Decides on the owners, and writes nothing.
+    pub(super) async fn plan_owners(self, claims: &[OrderClaim<'_>], deadline: Deadline) -> Result<OwnerPlan> {
+        retry_after_splits(|| self.try_plan_owners(claims, deadline)).await
+    }
+
+    async fn try_plan_owners(self, claims: &[OrderClaim<'_>], deadline: Deadline) -> Result<OwnerPlan> {
         let view = self.gateway.metadata_view()?;
-        let groups = group_orders(&view, events, policy);
-        let batch_locations: BTreeSet<OrderLocation> = groups.iter().map(|group| group.location).collect();
-        let orders: Vec<NamedOrder<'_>> =
-            groups.iter().filter_map(|group| NamedOrder::from_event(&events[group.positions[0]].1)).collect();
-        let matches = order_directory::search(self.gateway, &orders, deadline).await?;
+        let hint_of = |order, owner: &UserId| view.hasher().order_hint(order, owner.as_str());
+        let absent_id = &EventId::new("none")?;
+        let located = Vec::from_iter(claims.iter().map(|claim| LocatedClaim {
+            claim,
+            hint: hint_of(claim.order, claim.owner),
+            absent_id,
+        }));
+        let in_batch = located.iter().map(|located| located.hint.location).collect();
+        let searched = Vec::from_iter(claims.iter().flat_map(OrderClaim::searched_orders));
+        let matches = order_directory::search(self.gateway, &searched, deadline).await?;
 
         // The second round reads the accounts of the holders that have turned out to be aliases.
         let mut held = HeldOrders::new();
         for _ in 0..2 {
-            let mut reads = BTreeSet::new();
-            for group in &groups {
-                reads.extend(group.choose_reads(events, &matches, &batch_locations, &held).into_keys());
+            let reads = located.iter().flat_map(|claim| claim.choose_reads(&matches, &in_batch, &held).into_keys());
+            let reads: BTreeSet<OrderRead> = reads.filter(|read| !held.contains_key(read)).collect();
+            if reads.is_empty() {
+                break;
             }
-            reads.retain(|read| !held.contains_key(read));
-            let orders = self.read_orders(&view, reads, deadline).await?;
-            held.extend(orders);
+            held.extend(order_directory::read(self.gateway, reads, deadline).await?);
         }
 
-        let mut changes = {
-            let mut planner = OwnerPlanner {
-                view: &view,
-                ids: self.gateway.id_translator(),
-                events,
-                held: &held,
-                should_replace: policy == AppendPolicy::Replace,
-                changes: OwnerChanges::default(),
+        let mut plan = OwnerPlan::default();
+        for located in &located {
+            let claim = located.claim;
+            let reads = located.choose_reads(&matches, &in_batch, &held);
+            let question = self.gather_copies(&view, located, &reads, &held)?;
+            let (ownership, displaced) =
+                question.as_ref().map_or((Ownership::Stays, Vec::new()), OwnerQuestion::decide);
+            let owner = match &ownership {
+                Ownership::Stays | Ownership::Moved => Some(claim.owner),
+                Ownership::Other(owner) => Some(owner),
+                Ownership::Erased(_) => None,
             };
-            for group in &groups {
-                let reads = group.choose_reads(events, &matches, &batch_locations, &held);
-                if !reads.is_empty() {
-                    planner.add_order(group, &reads)?;
-                }
+            for event in displaced {
+                plan.move_event(event, owner, claim.import);
             }
-            planner.changes.with_hints(&view, events, &matches)
-        };
-        if !is_checkout || !changes.copies.is_empty() {
-            order_directory::register(self.gateway, std::mem::take(&mut changes.hints), deadline).await?;
+            if let Some(owner) = owner {
+                plan.hints.insert(if owner == claim.owner { located.hint } else { hint_of(claim.order, owner) });
+            }
+            plan.owners.push(ownership);
         }
-        Ok(changes)
+        let copied =
+            plan.copies.iter().filter_map(|event| Some(hint_of(NamedOrder::from_event(event)?, &event.user_id)));
+        plan.hints.extend(copied);
+        plan.hints.retain(|hint| !matches.get(&hint.location.key).is_some_and(|known| known.contains(hint)));
+        Ok(plan)
     }
 
-    async fn read_orders(
+    /// Returns what the shards hold under the number of a claim, or `None` if nothing had to be read.
+    fn gather_copies<'c>(
         self,
         view: &MetadataView,
-        reads: BTreeSet<OrderRead>,
-        deadline: Deadline,
-    ) -> Result<HeldOrders> {
-        let mut reads_by_shard: ShardMap<Vec<OrderRead>> = ShardMap::default();
-        for read in reads {
-            reads_by_shard.push(view.shard_for_slot(Keyspace::Users, read.holder.slot)?, read);
+        &LocatedClaim { claim, hint, .. }: &LocatedClaim<'c>,
+        reads: &CandidateReads,
+        held: &'c HeldOrders,
+    ) -> Result<Option<OwnerQuestion<'c>>> {
+        if reads.is_empty() {
+            return Ok(None);
         }
-        let mut held = BTreeMap::new();
-        let mut held_bytes = 0;
-        for (shard, mut remaining) in reads_by_shard {
-            while !remaining.is_empty() {
-                let count = remaining.len().min(MAX_READS_PER_CALL);
-                let request = ShardRequest::ReadOrders { shard, reads: remaining[..count].to_vec() };
-                let response = self.gateway.router().call_leader(shard, &request, RetryPolicy::Read, deadline).await?;
-                let orders = match response {
-                    ShardResponse::HeldOrders(orders) if (1..=count).contains(&orders.len()) => orders,
-                    _ => return Err(unexpected_shard_response(shard)),
-                };
-                held_bytes += encoded_len(&orders);
-                if held_bytes > MAX_HELD_BYTES {
-                    let message = "other users have too many events of these orders; send fewer orders in one batch";
-                    return Err(Error::invalid("order_id", message));
-                }
-                held.extend(remaining.drain(..orders.len()).zip(orders));
-            }
-        }
-        Ok(held)
-    }
-}
-
-/// Returns the orders whose other owners must be searched.
-fn group_orders(view: &MetadataView, events: &IndexedEvents, policy: AppendPolicy) -> Vec<BatchOrder> {
-    // A shop that has never imported anything has no lines that its reports could repeat.
-    if policy == AppendPolicy::FromExport || (policy == AppendPolicy::Keep && view.collection.imports.is_empty()) {
-        return Vec::new();
-    }
-    let mut claims = Vec::with_capacity(events.len());
-    for (position, (_, event)) in events.iter().enumerate() {
-        if let Some(order) = claimed_order(event, policy) {
-            claims.push(((order, &event.user_id, store_of(event)), position));
-        }
-    }
-    // The lines of an order are mostly adjacent, so the map is searched about once for each order.
-    let mut positions_by_order: BTreeMap<_, Vec<usize>> = BTreeMap::new();
-    for run in claims.chunk_by(|a, b| a.0 == b.0) {
-        positions_by_order.entry(run[0].0).or_default().extend(run.iter().map(|(_, position)| *position));
-    }
-
-    let mut groups = Vec::with_capacity(positions_by_order.len());
-    for ((order, user_id, _), positions) in positions_by_order {
-        groups.push(BatchOrder {
-            location: view.hasher().order_hint(order, user_id.as_str()).location,
-            has_precise_time: order.has_precise_time(),
-            ordered_s: order.ordered_s,
-            first_event_id: events[positions[0]].1.event_id.clone(),
-            positions,
-        });
-    }
-    groups
-}
-
-impl BatchOrder {
-    /// Returns the reads that may find this order, each with [`OrderHint::is_report`]. There are none if only its own
-    /// user has had it, as is usual.
-    fn choose_reads(
-        &self,
-        events: &IndexedEvents,
-        matches: &OrderMatches,
-        batch_locations: &BTreeSet<OrderLocation>,
-        held: &HeldOrders,
-    ) -> BTreeMap<OrderRead, bool> {
-        let mut hints = matches.get(&self.location.key).cloned().unwrap_or_default();
-        let holders: BTreeSet<OrderHolder> = hints.iter().map(|hint| hint.location.holder).collect();
-        if holders.len() > MAX_NEARBY_HOLDERS || hints.len() > MAX_MATCHES {
-            hints.retain(|hint| self.has_precise_time && hint.location.key == self.location.key);
-        }
-        let mut reads = BTreeMap::new();
-        if hints.len() > MAX_MATCHES || is_moved_line(&events[self.positions[0]].1) {
-            return reads;
-        }
-        // A batch that has a number under two users has two orders, or a change record that removes one of them.
-        hints.retain(|hint| hint.location.holder != self.location.holder && !batch_locations.contains(&hint.location));
-        for hint in hints {
-            let read = self.read_at(hint.location, held);
-            let location = OrderLocation { key: read.key, holder: read.holder };
-            if location.holder != self.location.holder && !batch_locations.contains(&location) {
-                reads.insert(read, hint.is_report);
-            }
-        }
-        if !reads.is_empty() {
-            reads.entry(self.read_at(self.location, held)).or_insert(false);
-        }
-        reads
-    }
-
-    fn is_zone_offset_from(&self, key: OrderKey) -> bool {
-        self.has_precise_time && key.0.abs_diff(self.location.key.0).is_multiple_of(ZONE_OFFSET_STEP_S)
-    }
-
-    /// Returns the read of a location, or that of its account if `held` shows that its holder is an alias.
-    fn read_at(&self, OrderLocation { key, holder }: OrderLocation, held: &HeldOrders) -> OrderRead {
-        let ordered_s = self.ordered_s.wrapping_add(key.0).wrapping_sub(self.location.key.0);
-        let read = OrderRead { holder, key, ordered_s, event_id: self.first_event_id.clone() };
-        match held.get(&read) {
-            Some(&HeldOrder::Merged(account)) => OrderRead { holder: account, ..read },
-            _ => read,
-        }
-    }
-}
-
-/// Turns what the shards hold into the changes for one batch.
-struct OwnerPlanner<'a> {
-    view: &'a MetadataView,
-    ids: IdTranslator,
-    events: &'a IndexedEvents,
-    held: &'a HeldOrders,
-    should_replace: bool,
-    changes: OwnerChanges,
-}
-
-impl OwnerPlanner<'_> {
-    fn add_order(&mut self, group: &BatchOrder, reads: &BTreeMap<OrderRead, bool>) -> Result<()> {
-        let batch = self.events;
-        let held = self.held;
-        let first = &batch[group.positions[0]].1;
-        let order = IncomingOrder {
-            events: group.positions.iter().map(|&position| &batch[position].1).collect(),
-            owner_kind: owner_kind(&mut self.ids, &first.user_id)?,
-            should_replace: self.should_replace,
-            is_from_file: first.import.is_some_and(|number| is_file_import(self.view, number)),
-        };
-        let store = store_of(first);
+        let mut ids = self.gateway.id_translator();
+        let mut kind_of =
+            |user_id: &UserId| ids.reveal(IdKind::User, user_id.as_str()).map(|id| OwnerKind::from_plain_id(&id));
         let mut copies = Vec::new();
         let mut erasures = Vec::new();
         let mut is_with_account = false;
-        for (read, &is_hint_of_report) in reads {
-            // The line of a deleted customer must find its order also after the source's time zone was corrected.
-            let is_in_other_zone = order.owner_kind != OwnerKind::Customer
-                && group.is_zone_offset_from(read.key)
-                && held.get(read).is_some_and(|copy| has_line(copy, first));
-            let has_same_time = read.key == group.location.key || is_in_other_zone;
+        for (read, &is_report) in reads {
+            let OrderRead { holder, ordered_s, .. } = *read;
             match held.get(read) {
                 // The events of an alias are forwarded to its account anyway.
-                Some(HeldOrder::Stored(stored)) if stored.other_ids.contains(&group.location.holder) => {
-                    is_with_account = true;
+                Some(HeldOrder::Stored(stored)) if stored.other_ids.contains(&hint.location.holder) => {
+                    is_with_account = true
                 }
                 Some(HeldOrder::Stored(stored)) => {
-                    let mut events: Vec<&Event> = stored.events.iter().collect();
-                    events.retain(|event| store.zip(store_of(event)).is_none_or(|(own, other)| own == other));
-                    let Some(&event) = events.first() else { continue };
-                    let is_report = event.import.is_none()
-                        && !event.is_line_state()
-                        && !self.ids.reveal(IdKind::Event, event.event_id.as_str())?.starts_with(LINE_ID_PREFIX);
-                    let owner_kind = owner_kind(&mut self.ids, &stored.user_id)?;
-                    copies.push(OrderCopy { user_id: &stored.user_id, owner_kind, events, is_report, has_same_time });
-                }
-                // The order's own user is read without a hint, so only a listed event shows that they have had it.
-                Some(&HeldOrder::Erased { has_event, lists_all_events })
-                    if has_event || read.holder != group.location.holder =>
-                {
-                    erasures.push(OrderErasure {
-                        has_event,
-                        lists_all_events,
-                        is_report: is_hint_of_report,
-                        has_same_time,
+                    let mut events = Vec::from_iter(&stored.events);
+                    events.retain(|event| {
+                        let store = event.order().and_then(|line| line.store.as_deref());
+                        claim.store.zip(store).is_none_or(|(own, other)| own == other)
                     });
+                    let Some(first) = events.first() else { continue };
+                    let is_report = NamedOrder::from_event(first).is_some_and(|order| order.is_report)
+                        || (first.import.is_none() && first.order().is_none());
+                    let user_id = &stored.user_id;
+                    copies.push(OrderCopy { user_id, owner_kind: kind_of(user_id)?, events, is_report, ordered_s });
+                }
+                // The claim's own user is read without a hint, so only a listed event shows that they have had it.
+                Some(&HeldOrder::Erased { has_event, lists_all_events })
+                    if has_event || holder != hint.location.holder =>
+                {
+                    erasures.push(OrderErasure { holder, has_event, lists_all_events, is_report, ordered_s });
                 }
                 _ => {}
             }
@@ -431,90 +413,65 @@ impl OwnerPlanner<'_> {
         if is_with_account {
             erasures.clear();
         }
+        let is_from_file = claim.import.is_some_and(|number| is_file_import(view, number));
+        Ok(Some(OwnerQuestion { claim, owner_kind: kind_of(claim.owner)?, is_from_file, copies, erasures }))
+    }
+}
 
-        let decision = order.decide(copies, &erasures);
-        let positions = group.positions.iter().copied();
-        match decision.owner {
-            None => self.changes.erased.extend(positions),
-            Some(owner) if *owner != first.user_id => {
-                self.changes.redirected.extend(positions.map(|position| (position, owner.clone())));
+impl OwnerPlan {
+    /// Both halves of a move belong to the import that causes it, so that its undo moves the event back. An event that
+    /// has no owner any more was erased, and must not come back.
+    fn move_event(&mut self, event: &Event, owner: Option<&UserId>, import: Option<u32>) {
+        let line = OrderLine {
+            revision: Some(Revision::Unknown),
+            removal: Some(Removal::MovedToOtherUser),
+            ..OrderLine::default()
+        };
+        let removal = Event {
+            context: BTreeMap::new(),
+            recommendation_id: None,
+            import: import.filter(|_| owner.is_some()),
+            origin: Origin::default(),
+            kind: EventKind::Order(Box::new(line)),
+            ..event.clone()
+        };
+        let is_first_claim = self.removals.insert((event.user_id.clone(), event.event_id.clone()), removal).is_none();
+        if is_first_claim && let Some(owner) = owner {
+            let mut copy = Event { user_id: owner.clone(), ..event.clone() };
+            if import.is_some() {
+                copy.import = import;
+                copy.origin.later_imports = LaterImports::default();
+                // The import has not read the line, and so may still replace it.
+                copy.kind.change_order(|line| line.marks.is_whole = false);
             }
-            Some(_) if !decision.displaced.is_empty() => self.changes.moved.extend(positions),
-            Some(_) => {}
+            self.copies.push(copy);
         }
-        for event in decision.displaced {
-            let stored_id = (event.user_id.clone(), event.event_id.clone());
-            let is_first_claim = self.changes.removals.insert(stored_id, to_removal(event)).is_none();
-            if is_first_claim && let Some(owner) = decision.owner {
-                self.changes.copies.push(Event { user_id: owner.clone(), ..event.clone() });
+    }
+}
+
+/// Returns a claim for the events with the same user, order and store, and for each of their positions its index.
+fn group_events(events: &[(usize, Event)], policy: AppendPolicy) -> (Vec<OrderClaim<'_>>, BTreeMap<usize, usize>) {
+    let mut claims: Vec<OrderClaim<'_>> = Vec::new();
+    let mut indexes_by_order = BTreeMap::new();
+    let mut claim_indexes = BTreeMap::new();
+    for (position, (_, event)) in events.iter().enumerate() {
+        let Some(mut claim) = OrderClaim::from_event(event, policy == AppendPolicy::Replace) else { continue };
+        claim.needs_search &= policy != AppendPolicy::FromExport;
+        let key = (claim.order, claim.owner, claim.store, claim.needs_search, claim.follows_order_until_s);
+        let index = *indexes_by_order.entry(key).or_insert(claims.len());
+        claim_indexes.insert(position, index);
+        match claims.get_mut(index) {
+            Some(first) => {
+                first.changed_ms = first.changed_ms.max(claim.changed_ms);
+                first.lines.append(&mut claim.lines);
             }
-        }
-        Ok(())
-    }
-}
-
-/// Returns the order of a line or of a backend's report. The session of any other event may be a visit.
-fn claimed_order(event: &Event, policy: AppendPolicy) -> Option<NamedOrder<'_>> {
-    let is_line = policy == AppendPolicy::Replace && event.is_line_state();
-    if !is_line && event.import.is_some() {
-        return None;
-    }
-    NamedOrder::from_event(event).filter(|order| is_line || order.is_report)
-}
-
-/// A change record removes a line from its former owner by itself. If the line has only lost its customer, this gives
-/// its new state back to them, so that their erasure covers it.
-fn keep_former_owners(events: &mut IndexedEvents, ids: &mut IdTranslator) -> Result<()> {
-    let mut former_owners: BTreeMap<EventId, UserId> = BTreeMap::new();
-    for (_, event) in events.iter_mut() {
-        if is_moved_line(event) {
-            former_owners.insert(event.event_id.clone(), event.user_id.clone());
-        } else if let Some(former) = former_owners.get(&event.event_id)
-            && claimed_order(event, AppendPolicy::Replace).is_some()
-            && owner_kind(ids, &event.user_id)? < owner_kind(ids, former)?
-        {
-            event.user_id = former.clone();
+            None => claims.push(claim),
         }
     }
-    Ok(())
+    (claims, claim_indexes)
 }
 
-/// `line` must be the event that the read of `order` has named.
-fn has_line(order: &HeldOrder, line: &Event) -> bool {
-    match order {
-        HeldOrder::Stored(stored) => {
-            stored.events.iter().any(|event| event.event_id == line.event_id && event.value == line.value)
-        }
-        HeldOrder::Erased { has_event, .. } => *has_event,
-        HeldOrder::Absent | HeldOrder::Merged(_) => false,
-    }
-}
-
-fn is_moved_line(event: &Event) -> bool {
-    event.order().is_some_and(|line| line.removal == Some(Removal::MovedToOtherUser))
-}
-
-fn to_removal(event: &Event) -> Event {
-    let line = OrderLine {
-        revision: Some(Revision::Unknown),
-        removal: Some(Removal::MovedToOtherUser),
-        ..OrderLine::default()
-    };
-    Event {
-        context: BTreeMap::new(),
-        recommendation_id: None,
-        origin: Origin::default(),
-        kind: EventKind::Order(Box::new(line)),
-        ..event.clone()
-    }
-}
-
-fn owner_kind(ids: &mut IdTranslator, user_id: &UserId) -> Result<OwnerKind> {
-    Ok(OwnerKind::from_plain_id(&ids.reveal(IdKind::User, user_id.as_str())?))
-}
-
-/// Returns false for a connector, which sends later states of an order under the same number. Only a connector runs for
-/// so long that the registry forgets it.
+/// Returns false for a connector. Only a connector runs for so long that the registry forgets it.
 fn is_file_import(view: &MetadataView, number: u32) -> bool {
     let imports = &view.collection.imports;
     match imports.get(&number) {

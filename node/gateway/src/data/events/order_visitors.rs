@@ -3,62 +3,62 @@
 //! A merge cannot be undone, and orders are read again and again. It is therefore made only where nothing speaks
 //! against it, and an order that changes nothing costs reads but no write.
 
-use super::{EventIngester, EventInput, EventResult, IngestOutcome, failed_result};
+use super::EventIngester;
+use super::orders::failed_result;
 use crate::data::merge::ClusterUserShards;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use crate::data::users::UserAccess;
-use crate::data::warnings::EventWarning;
 use crate::routing::concurrent::join_all;
+use docent_proto::convert::order::{UNKNOWN_TIME, parse_status};
+use docent_proto::v1;
 use docent_runtime::Deadline;
 use docent_types::api_key::VISITOR_ID_PREFIX;
-use docent_types::legacy::reserved_keys::{ORDERED_MS_KEY, REMOVED_KEY, UNDATED_KEY, VISITOR_KEY};
+use docent_types::order::OrderStatus;
 use docent_types::{DAY_MS, Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 
 /// An older order does not say who uses its browser now.
 const MAX_ORDER_AGE_MS: i64 = 30 * DAY_MS;
 
-/// An order line that names both a visitor and a customer, by their plain ids.
-pub(super) struct VisitorOrderLine {
+/// An order that names both a visitor and a customer, by their plain ids.
+pub(super) struct VisitorOrder {
     batch_index: usize,
     visitor: String,
     customer: String,
     ordered_ms: i64,
 }
 
-/// Returns the recent lines of a batch that name a visitor.
-pub(super) fn find_in(inputs: &[EventInput], now_ms: i64) -> Vec<VisitorOrderLine> {
-    let mut lines = Vec::new();
-    for (batch_index, input) in inputs.iter().enumerate() {
-        let context = &input.context;
-        let Some(visitor) = context.get(VISITOR_KEY) else { continue };
-        let stated_ms = context.get(ORDERED_MS_KEY).and_then(|time| time.parse::<i64>().ok());
-        let ordered_ms = stated_ms.or(input.timestamp_ms).unwrap_or(now_ms);
-        let is_recent = !context.contains_key(UNDATED_KEY) && now_ms.saturating_sub(ordered_ms) <= MAX_ORDER_AGE_MS;
-        if is_recent && !context.contains_key(REMOVED_KEY) && !input.user_id.starts_with(VISITOR_ID_PREFIX) {
-            let visitor = format!("{VISITOR_ID_PREFIX}{visitor}");
-            lines.push(VisitorOrderLine { batch_index, visitor, customer: input.user_id.clone(), ordered_ms });
-        }
+impl VisitorOrder {
+    /// Returns `None` unless a customer's order is recent and names a visitor.
+    pub(super) fn from_recent(batch_index: usize, order: &v1::Order, now_ms: i64) -> Option<VisitorOrder> {
+        let ordered_ms = order.time_ms.filter(|_| !order.visitor_id.is_empty() && order.time_kind != UNKNOWN_TIME)?;
+        let is_removed = parse_status(&order.status, OrderStatus::Sale) == Ok(OrderStatus::Removed);
+        let is_recent = now_ms.saturating_sub(ordered_ms) <= MAX_ORDER_AGE_MS;
+        (is_recent && !is_removed && !order.user_id.starts_with(VISITOR_ID_PREFIX)).then(|| VisitorOrder {
+            batch_index,
+            visitor: format!("{VISITOR_ID_PREFIX}{}", order.visitor_id),
+            customer: order.user_id.clone(),
+            ordered_ms,
+        })
     }
-    lines
 }
 
 impl EventIngester<'_> {
-    /// Merges the visitors of those lines that are stored, and returns a warning if some may not be merged. If a merge
-    /// is interrupted, the outcome of its lines becomes unknown, so that the client sends them again.
+    /// Merges the visitors of those orders that are stored, and returns a warning if some may not be merged. If a merge
+    /// is interrupted, the outcome of its orders becomes unknown, so that the client sends them again.
     pub(super) async fn merge_order_visitors(
         self,
-        lines: Vec<VisitorOrderLine>,
-        results: &mut [EventResult],
+        orders: Vec<VisitorOrder>,
+        results: &mut [v1::OrderResult],
         deadline: Deadline,
-    ) -> Option<EventWarning> {
-        let mut lines_by_visitor: BTreeMap<String, Vec<VisitorOrderLine>> = BTreeMap::new();
-        for line in lines {
-            if matches!(results[line.batch_index].outcome, IngestOutcome::Accepted | IngestOutcome::Duplicate) {
-                lines_by_visitor.entry(line.visitor.clone()).or_default().push(line);
+    ) -> Option<v1::EventWarning> {
+        let mut orders_by_visitor: BTreeMap<String, Vec<VisitorOrder>> = BTreeMap::new();
+        for order in orders {
+            if results[order.batch_index].accepted_lines + results[order.batch_index].duplicate_lines > 0 {
+                orders_by_visitor.entry(order.visitor.clone()).or_default().push(order);
             }
         }
-        let groups = Vec::from_iter(lines_by_visitor.into_values());
+        let groups = Vec::from_iter(orders_by_visitor.into_values());
         let mut refused_count = 0;
         for concurrent_groups in groups.chunks(CONCURRENT_OPERATIONS) {
             let mut calls = Vec::new();
@@ -72,26 +72,26 @@ impl EventIngester<'_> {
                     refused_count += group.len() as u64;
                     continue;
                 }
-                let message = format!("the line is stored, but its visitor is not merged yet; send it again: {error}");
-                for line in group {
-                    results[line.batch_index] =
-                        failed_result(line.batch_index, Error::new(ErrorKind::Unknown, message.clone()));
+                let message = format!("the order is stored, but its visitor is not merged yet; send it again: {error}");
+                for order in group {
+                    results[order.batch_index] =
+                        failed_result(order.batch_index, Error::new(ErrorKind::Unknown, message.clone()));
                 }
             }
         }
-        (refused_count > 0).then(|| EventWarning {
-            event_type: "purchase".to_owned(),
-            event_count: refused_count,
+        (refused_count > 0).then(|| v1::EventWarning {
+            r#type: "purchase".to_owned(),
+            events: refused_count,
             message: "the order's visitor_id is not merged into its customer, usually because several customers share \
                       that browser; its clicks get no credit for the order"
                 .to_owned(),
         })
     }
 
-    /// Merges the visitor whom all of `lines` name. Fails with `Conflict` if another customer has used that browser.
-    async fn merge_order_visitor(self, lines: &[VisitorOrderLine], deadline: Deadline) -> Result<()> {
-        let Some(latest) = lines.iter().max_by_key(|line| line.ordered_ms) else { return Ok(()) };
-        if lines.iter().any(|line| line.customer != latest.customer) {
+    /// Merges the visitor whom all of `orders` name. Fails with `Conflict` if another customer has used that browser.
+    async fn merge_order_visitor(self, orders: &[VisitorOrder], deadline: Deadline) -> Result<()> {
+        let Some(latest) = orders.iter().max_by_key(|order| order.ordered_ms) else { return Ok(()) };
+        if orders.iter().any(|order| order.customer != latest.customer) {
             return Err(shared_browser_error());
         }
         let visitor_id = self.gateway.id_translator().identify_user(&latest.visitor)?;

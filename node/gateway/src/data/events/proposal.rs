@@ -102,12 +102,15 @@ impl EventIngester<'_> {
     /// It is safe to retry, because shards deduplicate events by id, and replacements by their idempotency key.
     async fn write_command(self, proposal: EventProposal<'_>, mut command: UserCommand) -> Result<ShardResponse> {
         let EventProposal { shard, events, policy, links, retry_key, deadline } = proposal;
+        if let UserCommand::AppendEvents { events, .. } = &mut command {
+            events.set_attempt(self.attempt);
+        }
         if !links.is_empty() {
             command = UserCommand::Forwarded { links: links.to_vec(), command: Box::new(command) };
         }
         let is_replacement = policy == AppendPolicy::Replace;
         let needs_timing = (is_replacement && events.iter().any(Event::is_line_state)) || self.may_be_postdated(events);
-        if is_replacement || needs_timing || retry_key.is_some() {
+        if is_replacement || needs_timing || self.attempt.is_some() {
             command = UserCommand::Idempotent {
                 idempotency_key: retry_key.unwrap_or_else(|| self.gateway.id_generator().next_u64()),
                 command: Box::new(command),

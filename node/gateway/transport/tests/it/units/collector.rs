@@ -3,7 +3,7 @@
 use docent_gateway::data::events::EventInput;
 use docent_handlers::collector::body::BodyKind;
 use docent_handlers::collector::split_off_batch;
-use docent_handlers::collector::track::TrackedEvent;
+use docent_handlers::collector::track::{OrderCall, TrackedEvent};
 use docent_handlers::collector::translate::CollectorCaller::{self, PublishableKey, Server, UserToken};
 use docent_handlers::collector::translate::{CollectorPlan, translate};
 use docent_types::schema::Schema;
@@ -101,7 +101,45 @@ fn only_purchases_refunds_and_ratings_have_values_and_a_checkout_is_no_purchase(
     assert_eq!(summaries(&plan), expected);
     let expected = ["ignored_event Checkout Started 1", "ignored_event Order Updated 1", "no_item Order Refunded 1"];
     assert_eq!(unused(&plan), expected);
-    assert_eq!(plan.order_refunds.iter().map(TrackedEvent::session_id).collect::<Vec<_>>(), [Some("o1")]);
+    let orders = plan.tracked_events.iter().filter(|tracked| tracked.order_call.is_some());
+    assert_eq!(orders.map(TrackedEvent::session_id).collect::<Vec<_>>(), [Some("o1")]);
+}
+
+#[test]
+fn the_lines_of_an_order_share_its_discount_but_not_its_tax_or_shipping() {
+    for (amounts, paid) in [
+        (json!({ "discount": 20, "coupon": "SPRING" }), 80.0),
+        (json!({ "discount": -20, "subtotal": 100, "total": 105, "tax": 20, "shipping": 5 }), 80.0),
+        (json!({ "revenue": 100, "subtotal": 90, "total": 104, "tax": 9, "shipping": 5 }), 90.0),
+        (json!({ "coupon": "SPRING", "total": 75, "shipping": 5 }), 70.0),
+        (json!({ "discount": 120 }), 0.0),
+        // The prices are net of the discount, include the tax, or are only some of the order's.
+        (json!({ "discount": 20, "total": 105, "shipping": 5 }), 100.0),
+        (json!({ "revenue": 84, "total": 100, "tax": 16 }), 100.0),
+        (json!({ "total": 150 }), 100.0),
+    ] {
+        let mut properties = amounts.clone();
+        properties["order_id"] = json!("o1");
+        properties["products"] = json!([{ "sku": "a", "price": 25, "quantity": 3 }, { "sku": "b", "price": 25 }]);
+        let order =
+            plan(Server, &[track("Order Completed", properties)]).tracked_events[0].to_order(NOW_MS, String::new);
+        assert_eq!(
+            Vec::from_iter(order.lines.iter().filter_map(|line| line.paid)),
+            [0.75 * paid, 0.25 * paid],
+            "{amounts}"
+        );
+    }
+}
+
+#[test]
+fn only_a_server_changes_an_order() {
+    let order = json!({ "order_id": "o1", "products": [{ "sku": "a", "price": 25 }] });
+    let messages =
+        ["Completed", "Updated", "Cancelled", "Refunded"].map(|verb| track(&format!("Order {verb}"), order.clone()));
+    let calls =
+        |caller| Vec::from_iter(plan(caller, &messages).tracked_events.iter().filter_map(|tracked| tracked.order_call));
+    assert_eq!(calls(Server), [OrderCall::Completed, OrderCall::Updated, OrderCall::Cancelled, OrderCall::Refunded]);
+    assert_eq!(calls(UserToken("ann")), []);
 }
 
 #[test]

@@ -1,48 +1,14 @@
-//! Reads flags, lists and prices in the forms in which spreadsheets, databases, data frames and product feeds write
-//! them.
+//! Reads flags and lists in the forms in which spreadsheets, databases and data frames write them.
 
-use docent_types::limits::MAX_VECTOR_BYTES;
+pub use crate::numbers::parse_price;
+use docent_types::limits::MAX_ATTRIBUTE_BYTES;
 use serde_json::Value;
 
 /// The maximum length of a text that is parsed as a list. No field could hold the elements of a longer one.
-const MAX_LIST_BYTES: usize = 4 * MAX_VECTOR_BYTES;
+const MAX_LIST_BYTES: usize = 4 * MAX_ATTRIBUTE_BYTES;
 const MAX_LIST_NESTING: usize = 8;
 /// The keys that hold the name of an object in a list, as in `[{'id': 16, 'name': 'Animation'}]`.
 const NAME_KEYS: [&str; 3] = ["name", "title", "label"];
-
-/// The currency codes of ISO 4217. Without this list, `250 RPM` would be read as a price.
-const CURRENCY_CODES: &str = "\
-    AED AFN ALL AMD ANG AOA ARS AUD AWG AZN BAM BBD BDT BGN BHD BIF BMD BND BOB BRL BSD BTN BWP BYN BZD CAD CDF CHF \
-    CLP CNY COP CRC CVE CZK DJF DKK DOP DZD EGP ERN ETB EUR FJD FKP GBP GEL GHS GIP GMD GNF GTQ GYD HKD HNL HTG HUF \
-    IDR ILS INR IQD IRR ISK JMD JOD JPY KES KGS KHR KMF KPW KRW KWD KYD KZT LAK LBP LKR LRD LSL LYD MAD MDL MGA MKD \
-    MMK MNT MOP MRU MUR MVR MWK MXN MYR MZN NAD NGN NIO NOK NPR NZD OMR PAB PEN PGK PHP PKR PLN PYG QAR RON RSD RUB \
-    RWF SAR SBD SCR SDG SEK SGD SHP SLE SOS SRD SSP STN SYP SZL THB TJS TMT TND TOP TRY TTD TWD TZS UAH UGX USD UYU \
-    UZS VES VND VUV WST XAF XCD XOF XPF YER ZAR ZMW ZWG";
-/// Currency symbols and their codes. A symbol that several currencies share stands for itself.
-const CURRENCY_SYMBOLS: [(&str, &str); 16] = [
-    ("€", "EUR"),
-    ("£", "GBP"),
-    ("$", "$"),
-    ("¥", "¥"),
-    ("US$", "USD"),
-    ("CA$", "CAD"),
-    ("A$", "AUD"),
-    ("R$", "BRL"),
-    ("₹", "INR"),
-    ("₩", "KRW"),
-    ("₽", "RUB"),
-    ("₺", "TRY"),
-    ("₴", "UAH"),
-    ("zł", "PLN"),
-    ("Kč", "CZK"),
-    ("kr", "kr"),
-];
-/// Currencies whose amounts are written with a decimal point, so that `1,299` is more than a thousand.
-const DECIMAL_POINT_CURRENCIES: [&str; 10] = ["$", "¥", "USD", "GBP", "JPY", "CNY", "INR", "KRW", "AUD", "CAD"];
-/// Currencies with three decimals, so that `1.299` is less than two.
-const THREE_DECIMAL_CURRENCIES: [&str; 5] = ["BHD", "JOD", "KWD", "OMR", "TND"];
-/// The characters that may stand between the digits of an amount. The last two are non-breaking spaces.
-const DIGIT_SEPARATORS: [char; 6] = ['.', ',', ' ', '\'', '\u{a0}', '\u{202f}'];
 
 /// Reads `true`, `yes`, `t`, `y`, `on` and `1` and their opposites, in any case.
 pub fn parse_flag(text: &str) -> Option<bool> {
@@ -51,88 +17,6 @@ pub fn parse_flag(text: &str) -> Option<bool> {
         "false" | "no" | "f" | "n" | "off" | "0" | "0.0" => Some(false),
         _ => None,
     }
-}
-
-/// An amount of money.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ParsedPrice {
-    /// A plain decimal number, with the digits as they were written.
-    pub amount: String,
-    /// A code of ISO 4217, or a symbol that several currencies share.
-    pub currency: &'static str,
-}
-
-/// Parses a price such as `2.50 EUR`, `$1,299.00` or `1.299,00 €`. Returns `None` if the currency is missing or the
-/// amount is ambiguous.
-pub fn parse_price(text: &str) -> Option<ParsedPrice> {
-    let text = text.trim();
-    let start = text.find(is_digit_or_minus)?;
-    let end = text.rfind(is_digit_or_minus)? + 1;
-    let unit = match (text[..start].trim(), text[end..].trim()) {
-        (unit, "") | ("", unit) => unit,
-        // A price may have both a symbol and a code, as in `$5.00 USD`. The code is the more precise of the two.
-        (symbol, code) if parse_currency(symbol).is_some() => code,
-        _ => return None,
-    };
-    let currency = parse_currency(unit)?;
-    Some(ParsedPrice { amount: parse_amount(&text[start..end], currency)?, currency })
-}
-
-fn is_digit_or_minus(c: char) -> bool {
-    c.is_ascii_digit() || c == '-'
-}
-
-/// Returns the currency that a symbol or a code of ISO 4217 stands for.
-fn parse_currency(unit: &str) -> Option<&'static str> {
-    if let Some(&(_, currency)) = CURRENCY_SYMBOLS.iter().find(|(symbol, _)| *symbol == unit) {
-        return Some(currency);
-    }
-    if unit.len() != 3 {
-        return None;
-    }
-    CURRENCY_CODES.split(' ').find(|code| *code == unit)
-}
-
-/// Normalizes a number with a decimal comma or grouped thousands. Returns `None` for an ambiguous one such as `1,299`,
-/// unless the `currency` decides.
-pub fn parse_amount(text: &str, currency: &str) -> Option<String> {
-    let sign = if text.starts_with('-') { "-" } else { "" };
-    let unsigned = &text[sign.len()..];
-    let separators: Vec<char> = unsigned.chars().filter(|c| DIGIT_SEPARATORS.contains(c)).collect();
-    let mut groups: Vec<&str> = unsigned.split(DIGIT_SEPARATORS).collect();
-    if groups.iter().any(|group| group.is_empty() || !group.bytes().all(|byte| byte.is_ascii_digit())) {
-        return None;
-    }
-    let has_fraction = match separators[..] {
-        // In `1,299` and `1.299` the separator could mark either decimals or thousands.
-        [only @ ('.' | ',')] if groups[1].len() == 3 && groups[0].len() <= 3 && groups[0] != "0" => {
-            let has_decimal_point =
-                DECIMAL_POINT_CURRENCIES.contains(&currency) || THREE_DECIMAL_CURRENCIES.contains(&currency);
-            if !has_decimal_point {
-                return None;
-            }
-            only == '.'
-        }
-        // A decimal separator occurs only once, so a repeated separator groups thousands.
-        [ref earlier @ .., last @ ('.' | ',')] => !earlier.contains(&last),
-        _ => false,
-    };
-    let fraction = if has_fraction { groups.pop() } else { None };
-    if !are_thousands_groups(&groups) {
-        return None;
-    }
-    let whole = groups.concat();
-    match fraction {
-        Some(fraction) => Some(format!("{sign}{whole}.{fraction}")),
-        None => Some(format!("{sign}{whole}")),
-    }
-}
-
-/// Returns true if the groups of digits have the lengths of grouped thousands, as in `1,234,567` or India's
-/// `12,34,567`. A single group may have any length.
-fn are_thousands_groups(groups: &[&str]) -> bool {
-    let [first, middle @ .., last] = groups else { return true };
-    first.len() <= 3 && middle.iter().all(|group| matches!(group.len(), 2 | 3)) && last.len() == 3
 }
 
 /// Reads a list as JSON, Python, NumPy, Spark or PostgreSQL write it: `["a", "b"]`, `['a' 'b']`, `[a, b]` or `{a,b}`.
@@ -281,36 +165,6 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    #[test]
-    fn prices_are_read_as_shops_write_them() {
-        let cases = [
-            ("2.50 EUR", "2.50 EUR"),
-            ("USD 15", "15 USD"),
-            ("$1,299.00", "1299.00 $"),
-            ("$1,299", "1299 $"),
-            ("$5.00 CAD", "5.00 CAD"),
-            ("1.299,00\u{a0}€", "1299.00 EUR"),
-            ("9,9€", "9.9 EUR"),
-            ("1 299 SEK", "1299 SEK"),
-            ("CHF 1'299.50", "1299.50 CHF"),
-            ("1.250.000 IDR", "1250000 IDR"),
-            ("₹1,23,456", "123456 INR"),
-            ("1.299 KWD", "1.299 KWD"),
-            ("-3.00 GBP", "-3.00 GBP"),
-        ];
-        for (text, expected) in cases {
-            let price = parse_price(text).expect(text);
-            assert_eq!(format!("{} {}", price.amount, price.currency), expected);
-        }
-    }
-
-    #[test]
-    fn an_ambiguous_or_incomplete_price_is_not_read() {
-        for text in ["1.299 EUR", "250 RPM", "15", "$5 - $10", "5-10 EUR", "from 5 EUR", "1,2,3 EUR", "EUR", "$.99"] {
-            assert_eq!(parse_price(text), None, "{text}");
-        }
-    }
-
     /// Parses a list and joins the names of its elements with `|`.
     fn joined_names(text: &str) -> Option<String> {
         let elements = parse_list(text)?;
@@ -349,7 +203,7 @@ mod tests {
             parse_list(&text);
             parse_list(&format!("[{text}]"));
             parse_price(&text);
-            parse_amount(&text, "");
+            let _ = crate::numbers::NumberFormat::Varied.parse_amount(&text);
         }
     }
 }

@@ -6,9 +6,12 @@
 
 use crate::attributes::values_by_name;
 use crate::cells;
+use crate::column_formats::vote_on_values;
+use crate::numbers::{Amount, NumberFormat, WrittenNumber, parse_price};
 use crate::row::{EntityUpdate, ImportEntity, RejectReason, SourceRow};
-use crate::time::TimestampParser;
+use crate::time::{TimeFormat, TimestampParser};
 use crate::warnings::ImportWarnings;
+use docent_types::codec::FieldSince36;
 use docent_types::limits::{MAX_ATTRIBUTES, MAX_NAME_BYTES};
 use docent_types::schema::attribute::{self, AttributeType, TAG_SEPARATOR};
 use docent_types::schema::{AttributeTypes, check_attributes};
@@ -107,12 +110,14 @@ pub(crate) fn is_flag_word(value: &str) -> bool {
 
 /// Returns true for a number or a price. `9,47` could also be a place or a list, so it needs a fitting name.
 fn is_amount(name: &str, value: &str) -> bool {
-    if attribute::parse_number(value).is_some() || cells::parse_price(value).is_some() {
-        return true;
-    }
+    let number = WrittenNumber::read(value);
+    attribute::parse_number(value).is_some()
+        || number.is_some_and(|number| number.has_currency() || has_price_name(name))
+}
+
+fn has_price_name(name: &str) -> bool {
     let name = name.to_lowercase();
-    let has_price_name = ["price", "cost", "preis", "prix", "precio", "prezzo"].iter().any(|word| name.contains(word));
-    has_price_name && cells::parse_amount(value, "").is_some()
+    ["price", "cost", "preis", "prix", "precio", "prezzo"].iter().any(|word| name.contains(word))
 }
 
 /// Returns true for an object, and for a list that holds one at any depth.
@@ -135,15 +140,24 @@ pub(crate) fn join_numbers(text: &str) -> Option<String> {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct AttributeFormats {
     formats: BTreeMap<String, ColumnFormat>,
+    /// The first currency seen in each column of prices.
     currencies: BTreeMap<String, String>,
+    /// The separators and the forms of dates of the columns whose samples have shown any.
+    #[serde(with = "FieldSince36::<3>")]
+    conventions: BTreeMap<String, (NumberFormat, TimeFormat)>,
+}
+
+impl AttributeFormats {
+    /// Keeps only the conventions that a converter would not assume anyway.
+    pub(crate) fn forget_ordinary(&mut self) {
+        self.conventions.retain(|_, (numbers, times)| *numbers == NumberFormat::Comma || !times.is_ordinary());
+    }
 }
 
 /// Normalizes the attribute values of one source, and records a warning for each kind of conversion.
 pub struct AttributeConverter {
     attribute_types: AttributeTypes,
-    formats: BTreeMap<String, ColumnFormat>,
-    /// The first currency seen in each column of prices.
-    currencies: BTreeMap<String, String>,
+    known: AttributeFormats,
     timestamp_parser: TimestampParser,
     warnings: ImportWarnings,
 }
@@ -157,30 +171,34 @@ impl AttributeConverter {
         timestamp_parser: TimestampParser,
         warnings: ImportWarnings,
     ) -> Self {
-        let mut formats = BTreeMap::new();
-        let mut currencies = BTreeMap::new();
+        let mut known = AttributeFormats::default();
         for (name, values) in samples.iter().take(MAX_COLUMNS) {
-            formats.insert((*name).to_owned(), ColumnFormat::infer(name, values));
-            if let Some(price) = values.iter().find_map(|value| cells::parse_price(value)) {
-                currencies.insert((*name).to_owned(), price.currency.to_owned());
+            let inferred = ColumnFormat::infer(name, values);
+            known.formats.insert((*name).to_owned(), inferred);
+            if let Some(price) = values.iter().find_map(|value| parse_price(value)) {
+                known.currencies.insert((*name).to_owned(), price.currency.to_owned());
+            }
+            let format = declared.get(*name).copied().map_or(inferred, ColumnFormat::from_attribute_type);
+            if matches!(format, ColumnFormat::Amount | ColumnFormat::Time) {
+                known.conventions.insert((*name).to_owned(), vote_on_values(values));
             }
         }
-        AttributeConverter::with_formats(declared, AttributeFormats { formats, currencies }, timestamp_parser, warnings)
+        AttributeConverter::with_formats(declared, known, timestamp_parser, warnings)
     }
 
     /// Creates a converter that continues where the one that returned `known` has stopped.
     pub(crate) fn with_formats(
         declared: AttributeTypes,
-        known: AttributeFormats,
+        mut known: AttributeFormats,
         timestamp_parser: TimestampParser,
         warnings: ImportWarnings,
     ) -> Self {
-        let AttributeFormats { mut formats, mut currencies } = known;
+        let AttributeFormats { formats, currencies, .. } = &mut known;
         for (name, attribute_type) in declared.iter() {
             formats.insert(name.clone(), ColumnFormat::from_attribute_type(*attribute_type));
         }
         currencies.retain(|name, _| formats.get(name) == Some(&ColumnFormat::Amount));
-        AttributeConverter { attribute_types: declared, formats, currencies, timestamp_parser, warnings }
+        AttributeConverter { attribute_types: declared, known, timestamp_parser, warnings }
     }
 
     /// Creates a converter whose samples are the attributes of a source's first `records`.
@@ -194,7 +212,7 @@ impl AttributeConverter {
     }
 
     pub(crate) fn formats(&self) -> AttributeFormats {
-        AttributeFormats { formats: self.formats.clone(), currencies: self.currencies.clone() }
+        self.known.clone()
     }
 
     /// Applies [`AttributeConverter::convert_and_check`] to the rows that are not rejected yet.
@@ -214,13 +232,13 @@ impl AttributeConverter {
         &mut self,
         mut update: EntityUpdate<T>,
     ) -> Result<EntityUpdate<T>, RejectReason> {
-        self.convert(&mut update);
+        self.convert(&mut update)?;
         check_attributes(&self.attribute_types, update.record.attributes())?;
         Ok(update)
     }
 
-    /// Converts the values that it can read, and leaves the others as they are.
-    pub fn convert<T: ImportEntity>(&mut self, update: &mut EntityUpdate<T>) {
+    /// Converts the values that it can read, and leaves the others as they are, unless they contradict their column.
+    fn convert<T: ImportEntity>(&mut self, update: &mut EntityUpdate<T>) -> Result<(), RejectReason> {
         let attributes = update.record.attributes_mut();
         let mut currency_attributes = Vec::new();
         for (name, value) in attributes.iter_mut() {
@@ -235,20 +253,15 @@ impl AttributeConverter {
                 ColumnFormat::Flag => cells::parse_flag(value).map(|flag| flag.to_string()),
                 ColumnFormat::Tags => join_tags(value),
                 ColumnFormat::Numbers => join_numbers(value),
-                ColumnFormat::Time => self.convert_time(value),
-                ColumnFormat::Amount if attribute::parse_number(value).is_some() => None,
-                ColumnFormat::Amount => match cells::parse_price(value) {
-                    Some(price) => {
-                        self.record_price(name, price.currency);
-                        currency_attributes.push((format!("{name}_currency"), price.currency));
-                        *value = price.amount;
+                ColumnFormat::Time => self.convert_time(name, value),
+                ColumnFormat::Amount => match self.read_amount(name, value)? {
+                    Some(Amount { digits, currency: Some(currency) }) => {
+                        self.record_price(name, currency);
+                        currency_attributes.push((format!("{name}_currency"), currency));
+                        *value = digits;
                         None
                     }
-                    None if declared.is_some() || is_amount(name, value) => cells::parse_amount(value, ""),
-                    None => {
-                        self.warn_unreadable_price(name);
-                        None
-                    }
+                    amount => amount.map(|amount| amount.digits),
                 },
             };
             if let Some(converted) = converted
@@ -267,29 +280,49 @@ impl AttributeConverter {
             }
         }
         // Removing a price also removes its currency.
-        let removed_prices = update.removed_attributes.iter().filter(|name| self.currencies.contains_key(*name));
+        let removed_prices = update.removed_attributes.iter().filter(|name| self.known.currencies.contains_key(*name));
         let removed_currencies: Vec<String> = removed_prices.map(|name| format!("{name}_currency")).collect();
         for name in removed_currencies {
             update.remove_attribute(name);
         }
+        Ok(())
+    }
+
+    /// Returns the amount that a value stands for, or `None` if the value is to be kept as it is.
+    fn read_amount(&self, name: &str, value: &str) -> Result<Option<Amount>, RejectReason> {
+        let format = self.known.conventions.get(name).map(|(numbers, _)| *numbers).unwrap_or_default();
+        let is_numeric = self.attribute_types.contains_key(name) || has_price_name(name);
+        let is_meant_as_amount = is_numeric || self.known.currencies.contains_key(name);
+        if attribute::parse_number(value).is_some() && !(is_meant_as_amount && format != NumberFormat::Point) {
+            return Ok(None);
+        }
+        let number = WrittenNumber::read(value).filter(|number| is_meant_as_amount || number.has_currency());
+        if number.is_none() {
+            if self.known.currencies.contains_key(name) {
+                self.warnings.record(format!("{name} is not a price and is kept as text; write it as 1299.00 EUR"));
+            }
+            return Ok(None);
+        }
+        format.parse_amount(value).map(Some).map_err(|message| RejectReason::for_field(name, message))
     }
 
     /// Returns a column's format. That of a column without samples is inferred from its first `value`.
     fn column_format(&mut self, name: &str, value: &str) -> ColumnFormat {
-        if let Some(format) = self.formats.get(name) {
+        if let Some(format) = self.known.formats.get(name) {
             return *format;
         }
         let format = ColumnFormat::infer(name, &[value]);
-        if self.formats.len() < MAX_COLUMNS {
-            self.formats.insert(name.to_owned(), format);
+        if self.known.formats.len() < MAX_COLUMNS {
+            self.known.formats.insert(name.to_owned(), format);
         }
         format
     }
 
     /// Converts a time to RFC 3339. Returns `None` if the text is not a time, or the cluster already reads it
     /// correctly.
-    fn convert_time(&self, text: &str) -> Option<String> {
-        let time_ms = self.timestamp_parser.parse(text).ok()?;
+    fn convert_time(&self, name: &str, text: &str) -> Option<String> {
+        let column = self.known.conventions.get(name).map(|(_, times)| *times).unwrap_or_default();
+        let time_ms = TimestampParser { column, ..self.timestamp_parser.clone() }.parse(text).ok()?;
         if attribute::parse_time_ms(text) == Some(time_ms) {
             return None;
         }
@@ -302,22 +335,15 @@ impl AttributeConverter {
     /// Records the warnings for a converted price, and remembers the first currency of its column.
     fn record_price(&mut self, name: &str, currency: &'static str) {
         self.warnings.record(format!("{name} is read as a number, and its currency is kept in {name}_currency"));
-        match self.currencies.get(name) {
+        match self.known.currencies.get(name) {
             Some(first) if *first != currency => {
                 self.warnings
                     .record(format!("{name} is not in {first}; filters compare amounts without converting them"));
             }
-            None if self.currencies.len() < MAX_COLUMNS => {
-                self.currencies.insert(name.to_owned(), currency.to_owned());
+            None if self.known.currencies.len() < MAX_COLUMNS => {
+                self.known.currencies.insert(name.to_owned(), currency.to_owned());
             }
             _ => {}
-        }
-    }
-
-    fn warn_unreadable_price(&self, name: &str) {
-        if self.currencies.contains_key(name) {
-            self.warnings
-                .record(format!("{name} is not an unambiguous price and is kept as text; write it as 1299.00 EUR"));
         }
     }
 }
@@ -345,15 +371,18 @@ mod tests {
         for value in values {
             let item = Item { attributes: [(name.to_owned(), (*value).to_owned())].into(), ..Item::default() };
             let mut update = EntityUpdate { is_verbatim, ..EntityUpdate::new(item) };
-            converter.convert(&mut update);
-            converted.push(update.record.attributes.into_values().collect::<Vec<_>>().join(" "));
+            converted.push(match converter.convert(&mut update) {
+                Ok(()) => update.record.attributes.into_values().collect::<Vec<_>>().join(" "),
+                Err(reason) => reason.message,
+            });
         }
         converted
     }
 
     #[test]
     fn a_column_whose_values_agree_is_converted_unless_it_is_verbatim_or_declared_as_text() {
-        let converted: [(&str, &[&str], &[&str]); 7] = [
+        let converted: [(&str, &[&str], &[&str]); 8] = [
+            ("price", &["1.299", "12,50"], &["1299", "12.50"]),
             ("Cost Price", &["9,47"], &["9.47"]),
             ("x", &["True", "FALSE"], &["true", "false"]),
             ("x", &["t", "f"], &["true", "false"]),
@@ -384,7 +413,8 @@ mod tests {
             (AttributeType::Flag, "1", "true"),
             (AttributeType::Number, "149.00 EUR", "149.00 EUR"),
             (AttributeType::Number, "1.299,5", "1299.5"),
-            (AttributeType::Number, "1,299", "1,299"),
+            (AttributeType::Number, "1,299", "\"1,299\" is ambiguous: it could be 1299 or 1.299"),
+            (AttributeType::Time, "13/5/2024", "2024-05-13T00:00:00Z"),
             (AttributeType::Tags, "[{'id': 1, 'name': 'a'}]", "a"),
             (AttributeType::Place, "[52.5, 13.4]", "52.5,13.4"),
             (AttributeType::Time, "2024-05-01 12:00:00 UTC", "2024-05-01T12:00:00Z"),

@@ -1,22 +1,22 @@
 //! Parsing options for delimited files, and the source of events in such files.
 
-use crate::columns::{self, ColumnMapping, FieldColumn};
+use crate::column_formats::ColumnFormats;
+use crate::columns::{self, ColumnMapping, EVENT_FIELDS, FieldColumn};
 use crate::consent_columns::EventConsentColumns;
 use crate::currency_column::{CurrencyColumn, set_currency};
 use crate::error::{IngestError, Result};
-use crate::escaping::unescape_csv_id;
+use crate::event_cells::{Cell, OUTCOME, VALUE, read_event};
 use crate::events::{EventDefaults, EventFileContext};
 use crate::file::InputFile;
 use crate::item_lists::{CSV_EVENT_FIELDS, HISTORY_FIELD, IMPRESSIONS_FIELD, ItemListReader};
-use crate::json;
-use crate::messages;
 use crate::multi_item::{CellEvents, MultiItemFormat};
-use crate::outcome::{apply_outcome, parse_verdict};
-use crate::records::{self, DelimitedReader, DelimitedRecord, QuoteStyle};
+use crate::numbers::NumberFormat;
+use crate::outcome::apply_outcome;
+use crate::records::{self, DelimitedReader, DelimitedRecord, QuoteStyle, TableStart};
 use crate::row::{ImportSource, RejectReason, SourceRow};
 use crate::warnings::ImportWarnings;
+use docent_api::uploads::UploadFormat;
 use docent_proto::v1::Event;
-use std::collections::BTreeMap;
 
 /// Parsing options for a delimited file.
 #[derive(Clone, Debug)]
@@ -51,13 +51,15 @@ impl CsvDialect {
     /// Opens a file's records, detecting the delimiter if none is set.
     pub(crate) fn open_records(&self, input: &InputFile) -> Result<DelimitedReader> {
         let mut lines = input.lines()?;
-        if !self.delimiter.is_empty() {
-            return Ok(DelimitedReader::new(lines, &self.delimiter, self.quotes)
-                .with_partition(input.partition(), self.has_header));
-        }
-        let delimiter = records::peek_delimiter(&mut lines, self.quotes)
-            .map_err(|error| IngestError::read_failed(input.name(), &error))?;
-        Ok(DelimitedReader::new(lines, delimiter, self.quotes).with_partition(input.partition(), self.has_header))
+        // The rows that follow the header in a later chunk must not change where that is.
+        let TableStart { delimiter, title_lines } = match &input.upload_formats {
+            Some(formats) if formats.is_inspected => {
+                TableStart { delimiter: self.delimiter.clone(), title_lines: formats.settled.lock().title_lines }
+            }
+            _ => TableStart::find(&mut lines, &self.delimiter, self.quotes),
+        };
+        let title_lines = self.has_header.then_some(title_lines);
+        Ok(DelimitedReader::new(lines, &delimiter, self.quotes).with_header(title_lines, input.partition()))
     }
 
     /// Maps a file's columns to fields, consuming the header line if there is one.
@@ -76,47 +78,16 @@ impl CsvDialect {
     }
 }
 
-/// The columns of an event's fields, which are looked up once for a file.
-struct EventColumns {
-    event_id: FieldColumn,
-    user_id: FieldColumn,
-    item_id: FieldColumn,
-    event_type: FieldColumn,
-    value: FieldColumn,
-    outcome: FieldColumn,
-    timestamp: FieldColumn,
-    session_id: FieldColumn,
-    recommendation_id: FieldColumn,
-    position: FieldColumn,
-    context: FieldColumn,
-    has_item_lists: bool,
-}
-
-impl EventColumns {
-    fn find(columns: &ColumnMapping) -> EventColumns {
-        EventColumns {
-            event_id: columns.column("event_id"),
-            user_id: columns.column("user_id"),
-            item_id: columns.column("item_id"),
-            event_type: columns.column("type"),
-            value: columns.column("value"),
-            outcome: columns.column("outcome"),
-            timestamp: columns.column("timestamp"),
-            session_id: columns.column("session_id"),
-            recommendation_id: columns.column("recommendation_id"),
-            position: columns.column("position"),
-            context: columns.column("context"),
-            has_item_lists: columns.has_field(IMPRESSIONS_FIELD) || columns.has_field(HISTORY_FIELD),
-        }
-    }
-}
-
 /// Reads events from a delimited file.
 pub struct CsvEventSource {
     file: EventFileContext,
     records: DelimitedReader,
     columns: ColumnMapping,
-    event_columns: Box<EventColumns>,
+    /// The column of each of the [`EVENT_FIELDS`].
+    event_columns: Box<[FieldColumn; EVENT_FIELDS.len()]>,
+    has_item_lists: bool,
+    number_format: NumberFormat,
+    format_notes: Vec<String>,
     /// The names and indexes of the columns that are kept as context.
     context_columns: Vec<(String, usize)>,
     consent_columns: EventConsentColumns,
@@ -143,7 +114,7 @@ impl CsvEventSource {
     ///
     /// # Errors
     /// The file cannot be read, or lacks a column for the user, the item, or a mapped or context field.
-    pub fn open(input: InputFile, dialect: &CsvDialect, defaults: EventDefaults) -> Result<CsvEventSource> {
+    pub fn open(input: InputFile, dialect: &CsvDialect, mut defaults: EventDefaults) -> Result<CsvEventSource> {
         let item_lists = Box::new(ItemListReader::open(&input, dialect, &defaults)?);
         let mut records = dialect.open_records(&input)?;
         let columns =
@@ -162,14 +133,22 @@ impl CsvEventSource {
         let is_value_mapped = dialect.map.iter().any(|(field, _)| field == "value");
         let value_column = columns.mapped_fields().into_iter().find(|(field, _)| *field == "value");
         let has_ratings = value_column.is_some_and(|(_, column)| columns::is_rating_column(&column, is_value_mapped));
+        let formats = ColumnFormats::new(&input, dialect, UploadFormat::Csv);
+        formats.check_ids(&columns)?;
+        defaults.timestamp_parser = formats.field_times(&columns, "timestamp", &defaults.timestamp_parser)?;
+        let file = EventFileContext::new(input, defaults);
+        records.report_to(&file.warnings);
         Ok(CsvEventSource {
-            event_columns: Box::new(EventColumns::find(&columns)),
+            event_columns: Box::new(EVENT_FIELDS.map(|(field, _)| columns.column(field))),
+            has_item_lists: columns.has_field(IMPRESSIONS_FIELD) || columns.has_field(HISTORY_FIELD),
+            number_format: formats.field_numbers(&columns, "value")?,
+            format_notes: formats.notes(),
             consent_columns: EventConsentColumns::find(&columns),
             currency_column: CurrencyColumn::find(&columns),
             has_consumption: !is_value_mapped
                 && columns.column_name("value").is_some_and(columns::is_consumption_column),
             item_length_column: columns.item_length_column().filter(|_| !is_value_mapped),
-            file: EventFileContext::new(input, defaults),
+            file,
             records,
             columns,
             context_columns,
@@ -185,7 +164,7 @@ impl CsvEventSource {
     /// Parses a record, and queues its events for the following calls of `next_row`.
     fn queue_events(&mut self, fields: &[String]) -> Result<(), RejectReason> {
         let row_event = self.parse_event(fields)?;
-        if self.event_columns.has_item_lists {
+        if self.has_item_lists {
             let list_events = self.item_lists.read_events(&row_event, &self.columns, fields, &self.file)?;
             self.pending_list_events = list_events.into_iter();
         }
@@ -196,25 +175,28 @@ impl CsvEventSource {
     fn parse_event(&self, fields: &[String]) -> Result<Event, RejectReason> {
         self.columns.check_field_count(fields)?;
         self.consent_columns.check(fields)?;
-        let context = self.parse_context(fields)?;
-        let columns = &self.event_columns;
-        let timestamp_parser = &self.file.defaults.timestamp_parser;
-        let mut event = Event {
-            event_id: parse_id(columns.event_id.cell(fields)),
-            user_id: parse_id(columns.user_id.cell(fields)),
-            item_id: parse_id(columns.item_id.cell(fields)),
-            r#type: parse_id(columns.event_type.cell(fields)),
-            value: self.parse_value(fields)?,
-            timestamp_ms: timestamp_parser.parse_cell("timestamp", columns.timestamp.cell(fields))?,
-            session_id: parse_id(columns.session_id.cell(fields)),
-            recommendation_id: parse_id(columns.recommendation_id.cell(fields)),
-            position: parse_number(columns.position.cell(fields), "position")?,
-            context,
-            import: 0,
-        };
+        let mut cells = self.event_columns.map(|column| Cell::Text(column.cell(fields).unwrap_or_default()));
+        if self.has_consumption && cells[VALUE].number(self.number_format).is_err() {
+            self.file.warnings.record("the amount consumed is not a number, so the event has no value");
+            cells[VALUE] = Cell::default();
+        }
+        let mut event = read_event(&mut cells, self.number_format, &self.file.defaults.timestamp_parser)?;
+        if let (Some(time_spent), Some(column)) = (event.value, self.item_length_column) {
+            let length = self.number_format.parse::<f32>(fields[column].trim()).ok().filter(|length| *length > 0.0);
+            if length.is_none() {
+                self.file.warnings.record("the item's length is not a positive number, so the event has no value");
+            }
+            event.value = length.map(|length| time_spent / length);
+        }
+        for (name, index) in &self.context_columns {
+            let text = fields.get(*index).map_or("", |text| text.trim());
+            if !text.is_empty() {
+                event.context.insert(name.clone(), text.to_owned());
+            }
+        }
         set_currency(&mut event, self.currency_column.read(fields));
-        if columns.outcome.exists() {
-            let cell = columns.outcome.cell(fields).unwrap_or_default();
+        if self.event_columns[OUTCOME].exists() {
+            let cell = self.event_columns[OUTCOME].cell(fields).unwrap_or_default();
             apply_outcome(&mut event, self.columns.column_name("outcome").unwrap_or_default(), cell)?;
         }
         Ok(event)
@@ -226,63 +208,6 @@ impl CsvEventSource {
         self.file.complete_in_place(event, self.has_ratings)?;
         event.value = event.value.or(consumed);
         Ok(())
-    }
-
-    fn parse_value(&self, fields: &[String]) -> Result<Option<f32>, RejectReason> {
-        let value = parse_number::<f32>(self.event_columns.value.cell(fields), "value");
-        if self.has_consumption && value.is_err() {
-            self.file.warnings.record("the amount consumed is not a number, so the event has no value");
-            return Ok(None);
-        }
-        if value.is_err()
-            && let Some(verdict) = self.event_columns.value.cell(fields).and_then(parse_verdict)
-        {
-            return Ok(Some(verdict));
-        }
-        let value = value?;
-        let (Some(time_spent), Some(column)) = (value, self.item_length_column) else { return Ok(value) };
-        let length = fields[column].trim().parse::<f32>().ok().filter(|length| *length > 0.0);
-        if length.is_none() {
-            self.file.warnings.record("the item's length is not a positive number, so the event has no value");
-        }
-        Ok(length.map(|length| time_spent / length))
-    }
-
-    /// Merges the JSON object in the `context` column with the columns that are kept as context.
-    fn parse_context(&self, fields: &[String]) -> Result<BTreeMap<String, String>, RejectReason> {
-        let mut context = BTreeMap::new();
-        if let Some(text) = self.event_columns.context.cell(fields) {
-            context = parse_string_object(text).ok_or_else(|| {
-                RejectReason::for_field("context", "must be a JSON object of strings, as an export writes it")
-            })?;
-        }
-        for (name, index) in &self.context_columns {
-            let text = fields.get(*index).map_or("", |text| text.trim());
-            if !text.is_empty() {
-                context.insert(name.clone(), text.to_owned());
-            }
-        }
-        Ok(context)
-    }
-}
-
-fn parse_id(cell: Option<&str>) -> String {
-    cell.map_or_else(String::new, |text| unescape_csv_id(text.to_owned()))
-}
-
-fn parse_string_object(text: &str) -> Option<BTreeMap<String, String>> {
-    let value = json::parse_value(text.as_bytes()).ok()?;
-    serde_json::from_value(value).ok()
-}
-
-fn parse_number<T: std::str::FromStr>(text: Option<&str>, field: &str) -> Result<Option<T>, RejectReason> {
-    let Some(text) = text else { return Ok(None) };
-    match text.parse() {
-        Ok(number) => Ok(Some(number)),
-        Err(_) => Err(RejectReason::for_field(
-            field,
-            format!("{:?} is not a number in the supported range", messages::shorten_quote(text)),
-        )),
     }
 }
 
@@ -305,6 +230,7 @@ impl ImportSource for CsvEventSource {
         let name = self.file.input.name();
         let fields = self.columns.mapped_fields();
         let mut notes = vec![format!("{name}: {}", columns::describe_mapping(&fields))];
+        notes.extend(self.format_notes.iter().map(|note| format!("{name}: {note}")));
         if !self.columns.has_field("timestamp") {
             notes.push(self.file.missing_time_note());
         }
@@ -355,7 +281,7 @@ impl ImportSource for CsvEventSource {
                 Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
             };
             // A record with one event needs no queue.
-            if !self.event_columns.has_item_lists && self.multi_item.is_plain() {
+            if !self.has_item_lists && self.multi_item.is_plain() {
                 let mut record = self.parse_event(&fields);
                 if let Ok(event) = &mut record
                     && let Err(reason) = self.complete_event(event)
@@ -377,6 +303,7 @@ impl ImportSource for CsvEventSource {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeMap;
     use crate::test_support::{DEFAULT_TIMESTAMP_MS, event_defaults, owned_pairs, read_rows, rejection, temp_input};
 
     fn read_csv(text: &str, dialect: &CsvDialect) -> Vec<SourceRow<Event>> {

@@ -1,8 +1,11 @@
 //! Defaults and derived ids for events, and the sources for JSON Lines and adjacency lists. Delimited files are read by
 //! [`crate::csv`].
 
+use crate::column_formats::ColumnFormats;
 use crate::columns;
+use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
+use crate::event_keys::{EventKeys, EventRecord};
 use crate::file::InputFile;
 use crate::ga4::{self, VisitorLinks};
 use crate::json::JsonObject;
@@ -13,14 +16,15 @@ use crate::object_mapper::{EventFormat, MappedEvent, ObjectMapper};
 use crate::object_reader::ObjectReader;
 use crate::row::{ImportSource, RejectReason, SourceRow, check_event, warn_if_float_id};
 use crate::time::TimestampParser;
-use crate::unused_keys::UnusedKeys;
 use crate::warnings::ImportWarnings;
+use docent_api::uploads::UploadFormat;
 use docent_proto::v1::Event;
 use docent_types::currency::CURRENCY_KEY;
 use docent_types::id::user_or_visitor;
 use docent_types::legacy::reserved_keys::UNDATED_KEY;
-use docent_types::limits::MAX_ATTRIBUTES;
+use docent_types::limits::MAX_CONTEXT_ENTRIES;
 use docent_types::schema::{INTERACTION, RATING};
+use serde_json::Value;
 use std::collections::{HashMap, VecDeque};
 
 /// The number of bytes of the hash that a derived event id has, in hexadecimal.
@@ -121,7 +125,7 @@ impl EventFileContext {
         let is_undated = event.timestamp_ms.is_none();
         self.defaults.complete_in_place(event, is_rating, self.input.modified_ms(), &self.warnings)?;
         // Without the mark, the events of a whole file would seem to have come at once, as those of fake accounts do.
-        if is_undated && event.context.len() < MAX_ATTRIBUTES {
+        if is_undated && event.context.len() < MAX_CONTEXT_ENTRIES {
             event.context.insert(UNDATED_KEY.to_owned(), "1".to_owned());
         }
         Ok(())
@@ -198,8 +202,8 @@ pub(crate) fn hash_field(hasher: &mut blake3::Hasher, bytes: &[u8]) {
 pub struct JsonlEventSource {
     file: EventFileContext,
     reader: ObjectReader,
-    mapper: ObjectMapper,
-    unused_keys: Box<UnusedKeys>,
+    keys: Box<EventKeys>,
+    format_notes: Vec<String>,
     /// Whether a line without a type was read.
     has_untyped_events: bool,
     /// Whether a row of an export of Google Analytics 4 was read.
@@ -218,17 +222,24 @@ impl JsonlEventSource {
         columns::check_map(map, &columns::EVENT_FIELDS)?;
         let reader = ObjectReader::open(&input)?;
         let file = EventFileContext::new(input, defaults);
-        let mapper = ObjectMapper {
-            map: map.to_vec(),
-            timestamp_parser: file.defaults.timestamp_parser.clone(),
-            event_format: EventFormat::Auto,
-            warnings: file.warnings.clone(),
-        };
+        let mut mapper = ObjectMapper { map: map.to_vec(), warnings: file.warnings.clone(), ..ObjectMapper::default() };
+        let dialect = CsvDialect { map: map.to_vec(), ..CsvDialect::default() };
+        let formats = ColumnFormats::new(&file.input, &dialect, UploadFormat::Jsonl);
+        let names = formats.column_names().into_iter().map(|name| (name, Value::Null)).collect();
+        mapper.timestamp_parser = file.defaults.timestamp_parser.clone();
+        for (field, key) in mapper.source_keys(names, &columns::EVENT_FIELDS) {
+            match field.as_str() {
+                "value" => mapper.number_format = formats.numbers(&key)?,
+                "timestamp" => mapper.timestamp_parser = formats.times(&key, &file.defaults.timestamp_parser)?,
+                "user_id" | "item_id" | "event_id" => formats.check_id_column(&key)?,
+                _ => {}
+            }
+        }
         Ok(JsonlEventSource {
-            unused_keys: Box::new(UnusedKeys::new(&mapper, file.input.partition())),
+            keys: Box::new(EventKeys::new(mapper, file.input.partition())),
+            format_notes: formats.notes(),
             file,
             reader,
-            mapper,
             has_untyped_events: false,
             has_ga4_rows: false,
             visitor_links: None,
@@ -239,8 +250,7 @@ impl JsonlEventSource {
     /// Sets the form of the records, which is otherwise recognized by their keys.
     #[must_use]
     pub fn with_format(mut self, format: EventFormat) -> JsonlEventSource {
-        self.mapper.event_format = format;
-        *self.unused_keys = UnusedKeys::new(&self.mapper, self.file.input.partition());
+        self.keys.mapper.event_format = format;
         self
     }
 
@@ -252,14 +262,14 @@ impl JsonlEventSource {
 
     /// Converts the object on a line to its rows.
     fn queue_events(&mut self, line: u64, object: JsonObject) {
-        if self.mapper.is_ga4_row(&object) {
+        if self.keys.mapper.is_ga4_row(&object) {
             self.has_ga4_rows = true;
             if let Some(links) = &self.visitor_links {
                 links.record(&object);
             }
         }
         let mut uses_by_derived_id = HashMap::new();
-        for mapped in self.mapper.read_events(object) {
+        for mapped in self.keys.mapper.read_events(object) {
             let is_element_without_id =
                 mapped.as_ref().is_ok_and(|mapped| mapped.element.is_some() && mapped.event.event_id.is_empty());
             let mut row = self.complete_row(line, mapped);
@@ -311,7 +321,7 @@ impl ImportSource for JsonlEventSource {
     }
 
     fn plan_notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
+        let mut notes: Vec<String> = self.format_notes.iter().map(|note| format!("{}: {note}", self.name())).collect();
         if self.has_ga4_rows {
             notes.extend(ga4::PLAN_NOTES.map(|note| format!("{}: {note}", self.name())));
         }
@@ -331,12 +341,16 @@ impl ImportSource for JsonlEventSource {
 
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
         while self.pending_rows.is_empty() {
-            let Some(SourceRow { line, record }) = self.reader.next_object_without(&mut self.unused_keys)? else {
-                break;
+            let Some(SourceRow { line, record }) = self.reader.next_event_record(&mut self.keys)? else { break };
+            let flat_event = match record {
+                Ok(EventRecord::Values(values)) => self.keys.read_flat_event(values),
+                Ok(EventRecord::Whole(object)) => Err(object),
+                Err(reason) => Ok(Err(reason)),
             };
-            match record {
-                Ok(object) => self.queue_events(line, object),
-                Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
+            match flat_event.map(Result::transpose) {
+                Ok(Some(mapped)) => return Ok(Some(self.complete_row(line, mapped))),
+                Ok(None) => {}
+                Err(object) => self.queue_events(line, object),
             }
         }
         Ok(self.pending_rows.pop_front())

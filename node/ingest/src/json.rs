@@ -3,6 +3,9 @@
 //! The API's serde types are not used, because files need more lenient parsing: an id may be a float such as `101.0`,
 //! and times may be in many text formats.
 
+use crate::columns::EVENT_FIELDS;
+use crate::event_cells::{read_event, take_cells};
+use crate::numbers::NumberFormat;
 use crate::row::RejectReason;
 use crate::time;
 use docent_proto::v1;
@@ -88,35 +91,8 @@ impl FieldReader {
         }
     }
 
-    /// Reads an id, which may be text or a whole number.
-    fn optional_id(&mut self, field: &str) -> Result<Option<String>> {
-        match self.take(field) {
-            None => Ok(None),
-            Some(Value::String(text)) => Ok(Some(text)),
-            Some(Value::Number(number)) => {
-                integer_digits(&number).map(Some).map_err(|message| RejectReason::for_field(field, message))
-            }
-            Some(other) => Err(type_error(field, "a string", &other)),
-        }
-    }
-
     fn id(&mut self, field: &str) -> Result<String> {
-        self.optional_id(field)?.ok_or_else(|| RejectReason::for_field(field, format!("{field} is missing")))
-    }
-
-    fn float(&mut self, field: &str) -> Result<Option<f32>> {
-        match self.take(field) {
-            None => Ok(None),
-            Some(Value::Number(number)) => {
-                #[allow(clippy::cast_possible_truncation, reason = "values are f32; what becomes infinite is refused")]
-                let value = number.as_f64().unwrap_or(f64::INFINITY) as f32;
-                if !value.is_finite() {
-                    return Err(RejectReason::for_field(field, format!("{number} is out of range")));
-                }
-                Ok(Some(value))
-            }
-            Some(other) => Err(type_error(field, "a number", &other)),
-        }
+        read_id(field, self.take(field).ok_or_else(|| RejectReason::for_field(field, format!("{field} is missing")))?)
     }
 
     fn flag(&mut self, field: &str) -> Result<Option<bool>> {
@@ -153,34 +129,8 @@ impl FieldReader {
         }
     }
 
-    fn position(&mut self, field: &str) -> Result<Option<u32>> {
-        let Some(value) = self.take(field) else { return Ok(None) };
-        match value.as_u64().and_then(|number| u32::try_from(number).ok()) {
-            Some(position) => Ok(Some(position)),
-            None => Err(type_error(field, "a whole number of 1 or more", &value)),
-        }
-    }
-
-    /// Reads an object of attributes or context, with each value in its stored form. Null values are left out.
     fn string_map(&mut self, field: &str) -> Result<BTreeMap<String, String>> {
-        let entries = match self.take(field) {
-            None => return Ok(BTreeMap::new()),
-            Some(Value::Object(entries)) => entries,
-            Some(other) => return Err(type_error(field, "an object", &other)),
-        };
-        let mut map = BTreeMap::new();
-        for (key, value) in entries {
-            let text = match value {
-                Value::Null => continue,
-                Value::String(text) => text,
-                other => {
-                    let expected = "a text, a number, true or false, or a list of texts or of numbers";
-                    attribute_text(&other).ok_or_else(|| type_error(&format!("{field}.{key}"), expected, &other))?
-                }
-            };
-            map.insert(key, text);
-        }
-        Ok(map)
+        read_string_map(field, self.take(field).unwrap_or_default())
     }
 
     fn texts(&mut self, field: &str) -> Result<Vec<String>> {
@@ -223,6 +173,37 @@ impl FieldReader {
     }
 }
 
+/// Reads an id, which may be text or a whole number.
+pub(crate) fn read_id(field: &str, value: Value) -> Result<String> {
+    match value {
+        Value::String(text) => Ok(text),
+        Value::Number(number) => integer_digits(&number).map_err(|message| RejectReason::for_field(field, message)),
+        other => Err(type_error(field, "a string", &other)),
+    }
+}
+
+/// Reads an object of attributes or context, with each value in its stored form. Null values are left out.
+pub(crate) fn read_string_map(field: &str, value: Value) -> Result<BTreeMap<String, String>> {
+    let entries = match value {
+        Value::Null => return Ok(BTreeMap::new()),
+        Value::Object(entries) => entries,
+        other => return Err(type_error(field, "an object", &other)),
+    };
+    let mut map = BTreeMap::new();
+    for (key, value) in entries {
+        let text = match value {
+            Value::Null => continue,
+            Value::String(text) => text,
+            other => {
+                let expected = "a text, a number, true or false, or a list of texts or of numbers";
+                attribute_text(&other).ok_or_else(|| type_error(&format!("{field}.{key}"), expected, &other))?
+            }
+        };
+        map.insert(key, text);
+    }
+    Ok(map)
+}
+
 /// Returns the text that an import stores for the value of an attribute, or `None` if no attribute can have that value.
 pub fn attribute_text(value: &Value) -> Option<String> {
     match value {
@@ -257,34 +238,20 @@ fn type_name(value: &Value) -> &'static str {
     }
 }
 
-fn type_error(field: &str, expected: &str, actual: &Value) -> RejectReason {
-    RejectReason::for_field(field, format!("must be {expected}, not {}", type_name(actual)))
+pub(crate) fn type_problem(expected: &str, actual: &Value) -> String {
+    format!("must be {expected}, not {}", type_name(actual))
 }
 
-/// Reads an event in the format of `POST /v1/events`. Only types are checked here; [`crate::row::check_event`]
-/// validates the values.
-pub fn event_from_object(object: Map<String, Value>) -> Result<v1::Event> {
-    let mut fields = FieldReader(object);
-    let session_id = fields.optional_id("session_id")?.unwrap_or_default();
-    // A visitor is known only by their session.
-    let user_id =
-        if session_id.is_empty() { fields.id("user_id")? } else { fields.optional_id("user_id")?.unwrap_or_default() };
-    let event = v1::Event {
-        event_id: fields.optional_id("event_id")?.unwrap_or_default(),
-        user_id,
-        item_id: fields.id("item_id")?,
-        r#type: fields.optional_id("type")?.unwrap_or_default(),
-        value: fields.float("value")?,
-        timestamp_ms: fields.time("timestamp")?,
-        session_id,
-        recommendation_id: fields.optional_id("recommendation_id")?.unwrap_or_default(),
-        position: fields.position("position")?,
-        context: fields.string_map("context")?,
-        import: 0,
-    };
-    fields.reject_unknown_fields(
-        "event_id, user_id, item_id, type, value, timestamp, session_id, recommendation_id, position, context",
-    )?;
+fn type_error(field: &str, expected: &str, actual: &Value) -> RejectReason {
+    RejectReason::for_field(field, type_problem(expected, actual))
+}
+
+/// Reads an event in the format of an export. Only types are checked here; [`crate::row::check_event`] validates the
+/// values.
+pub fn event_from_object(mut object: Map<String, Value>) -> Result<v1::Event> {
+    let times = time::TimestampParser { unit: time::TimestampUnit::Ms, ..time::TimestampParser::default() };
+    let event = read_event(&mut take_cells(&mut object), NumberFormat::Point, &times)?;
+    FieldReader(object).reject_unknown_fields(&EVENT_FIELDS.map(|(field, _)| field).join(", "))?;
     Ok(event)
 }
 
@@ -369,10 +336,10 @@ mod tests {
             (r#"{"user_id":"u"}"#, "item_id", "missing"),
             (r#"{"user_id":["u"],"item_id":"i"}"#, "user_id", "not a list"),
             (r#"{"user_id":"u","item_id":"i","colour":1}"#, "colour", "unknown field"),
-            (r#"{"user_id":"u","item_id":"i","value":"3"}"#, "value", "must be a number"),
+            (r#"{"user_id":"u","item_id":"i","value":[3]}"#, "value", "must be a number"),
             (r#"{"user_id":"u","item_id":"i","value":1e300}"#, "value", "out of range"),
             (r#"{"user_id":"u","item_id":"i","timestamp":"yesterday"}"#, "timestamp", "yesterday"),
-            (r#"{"user_id":"u","item_id":"i","timestamp":1.5}"#, "timestamp", "whole number"),
+            (r#"{"user_id":"u","item_id":"i","timestamp":true}"#, "timestamp", "not a boolean"),
             (r#"{"user_id":"u","item_id":"i","position":-1}"#, "position", "whole number"),
             (
                 r#"{"user_id":"u","item_id":"i","context":{"a":[[]]}}"#,

@@ -1,8 +1,8 @@
-//! Splits a stream into lines in bounded memory. Handles LF and CRLF, and skips a UTF-8 byte order mark.
+//! Splits a stream into lines in bounded memory. Handles LF, CRLF and CR, and skips a UTF-8 byte order mark.
 
 use crate::row::RejectReason;
 use std::collections::VecDeque;
-use std::io::{BufRead, Read};
+use std::io::{BufRead, Cursor, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -13,6 +13,9 @@ pub const MAX_LINE_BYTES: usize = 20 << 20;
 const TRUNCATED_LINE_BYTES: usize = 64;
 /// The most memory that a reader keeps from one line for the next.
 pub(crate) const MAX_RECYCLED_BYTES: usize = 64 << 10;
+
+/// The number of bytes within which the first line break is looked for.
+const HEAD_BYTES: u64 = 64 << 10;
 
 const UTF8_BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -50,6 +53,10 @@ impl InputLine {
 /// Reads lines, and can look ahead.
 pub struct LineReader {
     input: Box<dyn BufRead + Send>,
+    /// The byte that ends a line, once the start of the input has been read.
+    terminator: Option<u8>,
+    /// Why nothing follows the rest of `input`. It is kept, so that a failure while looking ahead is reported in its turn.
+    failure: Option<String>,
     line_number: u64,
     lookahead: VecDeque<InputLine>,
     /// The number of lines that were returned.
@@ -63,6 +70,8 @@ impl LineReader {
     pub fn new(input: Box<dyn BufRead + Send>) -> LineReader {
         LineReader {
             input,
+            terminator: None,
+            failure: None,
             line_number: 0,
             lookahead: VecDeque::new(),
             lines_read: Arc::default(),
@@ -114,21 +123,59 @@ impl LineReader {
         self.lookahead.iter().take(count).map(|line| line.bytes.len() + 1).sum()
     }
 
+    /// Returns true if lines end with CR alone. The first line must have been read or peeked at.
+    pub(crate) fn has_cr_line_ends(&self) -> bool {
+        self.terminator == Some(b'\r')
+    }
+
+    fn find_terminator(&mut self) -> u8 {
+        let mut head = Vec::new();
+        if let Err(error) = Read::by_ref(&mut self.input).take(HEAD_BYTES).read_to_end(&mut head) {
+            self.fail(&error);
+        }
+        // A quoted heading may have a line break of another kind.
+        let mut outside_quotes = head.split(|byte| *byte == b'"').step_by(2);
+        let first_break = outside_quotes.find_map(|text| Some(&text[memchr::memchr2(b'\r', b'\n', text)?..]));
+        let has_lone_cr = first_break.is_some_and(|text| text.iter().find(|byte| **byte != b'\r') != Some(&b'\n'));
+        let rest = std::mem::replace(&mut self.input, Box::new(std::io::empty()));
+        self.input = Box::new(Cursor::new(head).chain(rest));
+        *self.terminator.insert(if has_lone_cr { b'\r' } else { b'\n' })
+    }
+
+    fn fail(&mut self, error: &std::io::Error) {
+        self.failure = Some(error.to_string());
+        self.input = Box::new(std::io::empty());
+    }
+
     fn read_line(&mut self) -> std::io::Result<Option<InputLine>> {
+        let terminator = self.terminator.unwrap_or_else(|| self.find_terminator());
         let mut bytes = std::mem::take(&mut self.spare_bytes);
         bytes.clear();
-        // The two extra bytes leave room for a line break of CR and LF.
-        let mut limited_input = Read::by_ref(&mut self.input).take(MAX_LINE_BYTES as u64 + 2);
-        let bytes_read = limited_input.read_until(b'\n', &mut bytes)?;
-        if bytes_read == 0 {
-            return Ok(None);
+        loop {
+            let buffer = match self.input.fill_buf() {
+                Ok(buffer) => buffer,
+                Err(error) => {
+                    self.fail(&error);
+                    continue;
+                }
+            };
+            if buffer.is_empty() {
+                match &self.failure {
+                    Some(failure) => return Err(std::io::Error::other(failure.clone())),
+                    None if bytes.is_empty() => return Ok(None),
+                    None => break,
+                }
+            }
+            let end = memchr::memchr(terminator, buffer);
+            let length = end.unwrap_or(buffer.len());
+            // The two extra bytes show that a line is too long, also if it ends with CR.
+            bytes.extend_from_slice(&buffer[..length.min(MAX_LINE_BYTES + 2 - bytes.len())]);
+            self.input.consume(length + usize::from(end.is_some()));
+            if end.is_some() {
+                break;
+            }
         }
         self.line_number += 1;
-        if bytes.last() == Some(&b'\n') {
-            bytes.pop();
-        } else if bytes_read > MAX_LINE_BYTES {
-            self.skip_rest_of_line()?;
-        }
         if bytes.last() == Some(&b'\r') {
             bytes.pop();
         }
@@ -140,18 +187,6 @@ impl LineReader {
             bytes.truncate(TRUNCATED_LINE_BYTES);
         }
         Ok(Some(InputLine { number: self.line_number, bytes, is_too_long }))
-    }
-
-    fn skip_rest_of_line(&mut self) -> std::io::Result<()> {
-        loop {
-            let buffer = self.input.fill_buf()?;
-            let end = buffer.iter().position(|&b| b == b'\n');
-            let used = end.map_or(buffer.len(), |at| at + 1);
-            self.input.consume(used);
-            if end.is_some() || used == 0 {
-                return Ok(());
-            }
-        }
     }
 }
 

@@ -2,14 +2,14 @@
 
 use crate::change_records::is_change_record;
 use crate::error::{IngestError, Result};
+use crate::event_keys::{EventKeys, EventRecord};
 use crate::file::InputFile;
 use crate::json::{self, JsonObject};
 use crate::lines::LineReader;
 use crate::parquet::ParquetRows;
 use crate::plausibility::shell_quote;
-use crate::row::SourceRow;
+use crate::row::{RejectReason, SourceRow};
 use crate::sql_names::table_name;
-use crate::unused_keys::UnusedKeys;
 use std::io::Read;
 
 /// The number of bytes from which a JSON document is recognized.
@@ -47,35 +47,41 @@ impl ObjectReader {
     /// # Errors
     /// The rest of the file cannot be read.
     pub fn next_object(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
-        self.read_object(None)
-    }
-
-    /// Like [`ObjectReader::next_object`], but skips the keys that no event needs, and counts their warnings. Every
-    /// call of a reader must then be this one.
-    pub(crate) fn next_object_without(&mut self, unused: &mut UnusedKeys) -> Result<Option<SourceRow<JsonObject>>> {
-        self.read_object(Some(unused))
-    }
-
-    fn read_object(&mut self, unused: Option<&mut UnusedKeys>) -> Result<Option<SourceRow<JsonObject>>> {
         let mut row = match &mut self.format {
-            ObjectFormat::JsonLines(lines) => next_json_line(lines, self.may_have_tombstone, unused)
-                .map_err(|error| IngestError::read_failed(self.input.name(), &error))?,
-            ObjectFormat::Parquet(rows) => {
-                let row = match unused {
-                    Some(unused) => rows.next_row_without(unused)?,
-                    None => rows.next_row()?,
-                };
-                self.input.set_position(rows.progress(self.input.size_bytes()));
-                row
+            ObjectFormat::JsonLines(lines) => {
+                next_json_line(lines, self.may_have_tombstone, &self.input, |text| json::parse_object(text.as_bytes()))?
             }
+            ObjectFormat::Parquet(rows) => rows.next_row()?,
         };
         if let Some(SourceRow { record: Ok(object), .. }) = &mut row {
-            self.may_have_tombstone = is_change_record(object);
-            for column in self.input.partition() {
-                object.entry(&column.name).or_insert_with(|| column.value.clone().into());
-            }
+            self.complete(object);
         }
         Ok(row)
+    }
+
+    /// Like [`ObjectReader::next_object`], but skips the keys that no event needs. Every call of a reader must then be
+    /// this one.
+    pub(crate) fn next_event_record(&mut self, keys: &mut EventKeys) -> Result<Option<SourceRow<EventRecord>>> {
+        let mut row = match &mut self.format {
+            ObjectFormat::JsonLines(lines) => {
+                next_json_line(lines, self.may_have_tombstone, &self.input, |text| match keys.parse_line(text) {
+                    Some(values) => Ok(EventRecord::Values(values)),
+                    None => json::parse_object(text.as_bytes()).map(EventRecord::Whole),
+                })?
+            }
+            ObjectFormat::Parquet(rows) => rows.next_event_record(keys)?,
+        };
+        if let Some(SourceRow { record: Ok(EventRecord::Whole(object)), .. }) = &mut row {
+            self.complete(object);
+        }
+        Ok(row)
+    }
+
+    fn complete(&mut self, object: &mut JsonObject) {
+        self.may_have_tombstone = is_change_record(object);
+        for column in self.input.partition() {
+            object.entry(&column.name).or_insert_with(|| column.value.clone().into());
+        }
     }
 }
 
@@ -108,19 +114,16 @@ pub(crate) fn reject_json_document(input: &InputFile) -> Result<()> {
     )))
 }
 
-fn next_json_line(
+fn next_json_line<T>(
     lines: &mut LineReader,
     may_have_tombstone: bool,
-    unused: Option<&mut UnusedKeys>,
-) -> std::io::Result<Option<SourceRow<JsonObject>>> {
-    while let Some(line) = lines.next_line()? {
+    input: &InputFile,
+    parse: impl FnOnce(&str) -> Result<T, RejectReason>,
+) -> Result<Option<SourceRow<T>>> {
+    while let Some(line) = lines.next_line().map_err(|error| IngestError::read_failed(input.name(), &error))? {
         let is_tombstone = may_have_tombstone && line.bytes.trim_ascii() == b"null";
         if !line.is_blank() && !is_tombstone {
-            let record = line.text().and_then(|text| match unused.and_then(|unused| unused.parse_line(text)) {
-                Some(object) => Ok(object),
-                None => json::parse_object(text.as_bytes()),
-            });
-            let row = SourceRow { line: line.number, record };
+            let row = SourceRow { line: line.number, record: line.text().and_then(parse) };
             lines.recycle(line);
             return Ok(Some(row));
         }

@@ -13,38 +13,51 @@ mod values;
 pub mod writer;
 
 use crate::error::{IngestError, Result};
+use crate::event_keys::{EventKeys, EventRecord};
 use crate::file::InputFile;
 use crate::json::JsonObject;
 use crate::row::{RejectReason, SourceRow};
-use crate::unused_keys::UnusedKeys;
+use crate::time::{TimestampParser, TimestampUnit};
 use assemble::{ColumnCursor, RowShape};
 use pages::{BoundedFile, PageLimits, PageMemory};
-use parquet::basic::Compression;
+use parquet::basic::{Compression, Type as PhysicalType};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use parquet::schema::types::Type;
+use serde_json::Value;
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use values::ValueKind;
 
 pub(crate) use values::unreadable_reason;
 
-/// A row, or the reason why this row alone cannot be imported.
-type RowResult = Result<JsonObject, RejectReason>;
+/// A top-level column of short values is decoded this many rows at a time. Their pages stay in memory meanwhile.
+const BATCH_ROWS: usize = 1_024;
+const MAX_BATCHED_VALUE_BYTES: i64 = 1_024;
+/// The number of rows after which the progress is reported.
+const PROGRESS_ROWS: u64 = 256;
+
+/// The values of a row's top-level columns, or the reason why this row alone cannot be imported.
+type RowResult = Result<Vec<Value>, RejectReason>;
 
 /// Decodes the rows of a file. [`ParquetRows`] counts them, so that a decoder that ends early is noticed.
 trait RowDecoder: Send {
     fn next_row(&mut self) -> Result<Option<RowResult>, ParquetError>;
 
-    /// Leaves out the columns that no event needs. It must come before the first row.
-    fn skip_columns(&mut self, _unused: &mut UnusedKeys) -> Result<(), ParquetError> {
-        Ok(())
+    /// Leaves out all but the `kept` columns. It must come before the first row. Returns true if `time_column` has
+    /// timestamps, which are then read as milliseconds since 1970 and not as text.
+    fn select(&mut self, _kept: &HashSet<&str>, _time_column: Option<&str>) -> Result<bool, ParquetError> {
+        Ok(false)
     }
 }
 
 /// The rows of one file. The end is reported only after as many rows as the file's footer announces.
 pub(crate) struct ParquetRows {
-    name: String,
+    input: InputFile,
+    names: Vec<String>,
+    /// Whether only the columns that events need are read.
+    is_selective: bool,
     decoder: Box<dyn RowDecoder>,
     rows_read: u64,
     row_count: u64,
@@ -57,44 +70,57 @@ impl ParquetRows {
     }
 
     fn open_with_limits(input: &InputFile, limits: PageLimits) -> Result<ParquetRows> {
-        let name = input.name().to_owned();
         let file = input.open_random_access()?;
         let decoder = catch_panic(|| FileDecoder::open(BoundedFile::new(file, input.size_bytes(), limits)?, limits))
-            .map_err(|reason| read_error(&name, &reason))?;
+            .map_err(|reason| read_error(input.name(), &reason))?;
         let row_count = u64::try_from(decoder.metadata.file_metadata().num_rows()).unwrap_or(0);
-        Ok(ParquetRows { name, decoder: Box::new(decoder), rows_read: 0, row_count })
+        let (input, names) = (input.clone(), decoder.shape.names());
+        Ok(ParquetRows { input, names, is_selective: false, decoder: Box::new(decoder), rows_read: 0, row_count })
     }
 
     /// Returns the next row; rows are numbered from 1.
     pub(crate) fn next_row(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
+        let Some(record) = self.next_values()? else { return Ok(None) };
+        Ok(Some(SourceRow { line: self.rows_read, record: record.map(|values| self.to_object(values)) }))
+    }
+
+    /// Like [`ParquetRows::next_row`], but does not decode the columns that no event needs.
+    pub(crate) fn next_event_record(&mut self, keys: &mut EventKeys) -> Result<Option<SourceRow<EventRecord>>> {
+        if self.rows_read == 0 && !self.is_selective && keys.select_columns(&self.names) {
+            self.is_selective = true;
+            let has_milliseconds = catch_panic(|| self.decoder.select(&keys.kept_keys(), keys.key_of("timestamp")));
+            if has_milliseconds.map_err(|reason| read_error(self.input.name(), &reason))? {
+                keys.mapper.timestamp_parser =
+                    TimestampParser { unit: TimestampUnit::Ms, ..TimestampParser::default() };
+            }
+        }
+        let Some(record) = self.next_values()? else { return Ok(None) };
+        let record = record.map(|values| {
+            if self.is_selective { EventRecord::Values(values) } else { EventRecord::Whole(self.to_object(values)) }
+        });
+        Ok(Some(SourceRow { line: self.rows_read, record }))
+    }
+
+    fn to_object(&self, values: Vec<Value>) -> JsonObject {
+        self.names.iter().cloned().zip(values).collect()
+    }
+
+    fn next_values(&mut self) -> Result<Option<RowResult>> {
         let cause = match catch_panic(|| self.decoder.next_row()) {
             Ok(Some(record)) => {
                 self.rows_read += 1;
-                return Ok(Some(SourceRow { line: self.rows_read, record }));
+                if self.rows_read.is_multiple_of(PROGRESS_ROWS) || self.rows_read == self.row_count {
+                    let share = u128::from(self.input.size_bytes()) * u128::from(self.rows_read.min(self.row_count));
+                    self.input.set_position((share / u128::from(self.row_count.max(1))) as u64);
+                }
+                return Ok(Some(record));
             }
             Ok(None) if self.rows_read >= self.row_count => return Ok(None),
             Ok(None) => String::new(),
             Err(reason) => format!(": {reason}"),
         };
-        Err(read_error(&self.name, &format!("it ended after {} of {} rows{cause}", self.rows_read, self.row_count)))
-    }
-
-    /// Like [`ParquetRows::next_row`], but does not decode the columns that no event needs.
-    pub(crate) fn next_row_without(&mut self, unused: &mut UnusedKeys) -> Result<Option<SourceRow<JsonObject>>> {
-        if self.rows_read == 0 {
-            catch_panic(|| self.decoder.skip_columns(unused)).map_err(|reason| read_error(&self.name, &reason))?;
-        }
-        let row = self.next_row()?;
-        if let Some(SourceRow { record: Ok(_), .. }) = row {
-            unused.count_skipped();
-        }
-        Ok(row)
-    }
-
-    /// Scales `total` by the share of the rows that have been read.
-    pub(crate) fn progress(&self, total: u64) -> u64 {
-        let rows_read = u128::from(self.rows_read.min(self.row_count));
-        (u128::from(total) * rows_read / u128::from(self.row_count.max(1))) as u64
+        let reason = format!("it ended after {} of {} rows{cause}", self.rows_read, self.row_count);
+        Err(read_error(self.input.name(), &reason))
     }
 }
 
@@ -121,6 +147,8 @@ struct FileDecoder {
     shape: RowShape,
     /// The top-level columns that `shape` leaves out.
     skipped_columns: HashSet<String>,
+    /// The index of the leaf column whose timestamps are read as milliseconds.
+    millisecond_column: Option<usize>,
     limits: PageLimits,
     next_group: usize,
     rows_left_in_group: i64,
@@ -140,6 +168,7 @@ impl FileDecoder {
             file: Arc::new(file),
             shape: RowShape::from_schema(metadata.file_metadata().schema())?,
             skipped_columns: HashSet::new(),
+            millisecond_column: None,
             metadata,
             limits,
             next_group: 0,
@@ -160,7 +189,15 @@ impl FileDecoder {
             }
             let chunk = group.column(index);
             let pages = decompress::open_pages(self.file.clone(), chunk, row_count, self.limits.page_bytes)?;
-            self.columns.push(ColumnCursor::new(column.clone(), self.memory.meter(pages, column)));
+            let kind = match ValueKind::for_column(column) {
+                ValueKind::Timestamp { unit_nanos } if self.millisecond_column == Some(index) => {
+                    ValueKind::Milliseconds { unit_nanos }
+                }
+                kind => kind,
+            };
+            let has_short_values = chunk.uncompressed_size() / group.num_rows().max(1) < MAX_BATCHED_VALUE_BYTES;
+            let batch_rows = if has_short_values { BATCH_ROWS } else { 1 };
+            self.columns.push(ColumnCursor::new(column.clone(), self.memory.meter(pages, column), kind, batch_rows));
         }
         self.rows_left_in_group = group.num_rows();
         self.next_group += 1;
@@ -181,12 +218,17 @@ impl RowDecoder for FileDecoder {
         self.shape.read_row(&mut self.columns).map(Some)
     }
 
-    fn skip_columns(&mut self, unused: &mut UnusedKeys) -> Result<(), ParquetError> {
-        let schema = self.metadata.file_metadata().schema();
-        self.skipped_columns = unused.select_columns(schema.get_fields().iter().map(|field| field.name()));
-        let mut fields = schema.get_fields().to_vec();
-        fields.retain(|field| !self.skipped_columns.contains(field.name()));
+    fn select(&mut self, kept: &HashSet<&str>, time_column: Option<&str>) -> Result<bool, ParquetError> {
+        let schema = self.metadata.file_metadata().schema_descr();
+        let all_fields = schema.root_schema().get_fields().iter().cloned();
+        let (fields, skipped): (Vec<_>, Vec<_>) = all_fields.partition(|field| kept.contains(field.name()));
+        self.skipped_columns = skipped.iter().map(|field| field.name().to_owned()).collect();
         self.shape = RowShape::from_schema(&Type::group_type_builder(schema.name()).with_fields(fields).build()?)?;
-        Ok(())
+        self.millisecond_column = schema.columns().iter().position(|column| {
+            matches!(column.path().parts(), [name] if Some(name.as_str()) == time_column)
+                && column.physical_type() == PhysicalType::INT64
+                && matches!(ValueKind::for_column(column), ValueKind::Timestamp { .. })
+        });
+        Ok(self.millisecond_column.is_some())
     }
 }

@@ -7,6 +7,8 @@ use crate::error::{IngestError, Result};
 use crate::file::PartitionColumn;
 use crate::lines::{InputLine, LineReader, MAX_RECYCLED_BYTES};
 use crate::row::RejectReason;
+use crate::table_layout::{MAX_HEAD_ROWS, RowJudge, RowRole, find_header, usual_name_count};
+use crate::warnings::ImportWarnings;
 use docent_api::uploads::MAX_DELIMITER_BYTES;
 
 /// The maximum number of lines and bytes of a record with line breaks. Beyond them, its quote counts as unclosed.
@@ -18,8 +20,8 @@ const MAX_FIELDS: usize = 10_000;
 /// The delimiters that are detected, in order of preference.
 const DELIMITERS: [&str; 5] = [",", "\t", ";", "|", "::"];
 
-/// The number of bytes within which detection looks for the end of a header that has line breaks.
-const MAX_HEADER_BYTES: usize = 64 << 10;
+/// Detection stops looking ahead once it has seen this many bytes.
+const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// The quoting convention of a delimited file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,7 +51,10 @@ pub struct DelimitedReader {
     quotes: QuoteStyle,
     /// Columns that are appended to every record.
     partition: Vec<PartitionColumn>,
-    is_header_next: bool,
+    /// The number of lines above the header, until that has been read.
+    title_lines: Option<u64>,
+    judge: RowJudge,
+    warnings: ImportWarnings,
     max_record_lines: usize,
     /// The number of the last line that was found not to close an open quote. Remembering it keeps a file in which
     /// every line opens a quote from being searched again for each line.
@@ -66,7 +71,9 @@ impl DelimitedReader {
             delimiter: delimiter.to_owned(),
             quotes,
             partition: Vec::new(),
-            is_header_next: false,
+            title_lines: None,
+            judge: RowJudge::default(),
+            warnings: ImportWarnings::default(),
             max_record_lines: MAX_RECORD_LINES,
             searched_until: 0,
             spare_fields: Vec::new(),
@@ -74,9 +81,19 @@ impl DelimitedReader {
     }
 
     /// Appends the partition columns that the header lacks: their names to the header, and their values to each record.
+    /// The header follows `title_lines` lines, if there is one.
     #[must_use]
-    pub fn with_partition(self, partition: &[PartitionColumn], has_header: bool) -> DelimitedReader {
-        DelimitedReader { partition: partition.to_vec(), is_header_next: has_header, ..self }
+    pub(crate) fn with_header(self, title_lines: Option<u64>, partition: &[PartitionColumn]) -> DelimitedReader {
+        DelimitedReader { partition: partition.to_vec(), title_lines, ..self }
+    }
+
+    /// Makes the reader count the rows of totals and the notes that it leaves out in `warnings`.
+    pub fn report_to(&mut self, warnings: &ImportWarnings) {
+        self.warnings = warnings.clone();
+    }
+
+    pub(crate) fn delimiter(&self) -> &str {
+        &self.delimiter
     }
 
     /// Changes the number of lines after which a quote counts as unclosed.
@@ -85,27 +102,47 @@ impl DelimitedReader {
         DelimitedReader { max_record_lines, ..self }
     }
 
-    fn append_partition_columns(&mut self, mut fields: Vec<String>) -> Result<Vec<String>, RejectReason> {
-        if fields.len() > MAX_FIELDS {
-            return Err(RejectReason::for_line(format!("the line has more than {MAX_FIELDS} fields")));
+    /// Returns the header, if there is one, and then each record. What is no part of the table is skipped.
+    pub fn next_record(&mut self) -> std::io::Result<Option<DelimitedRecord>> {
+        while let Some(line) = self.lines.next_line()? {
+            if line.number == 1 && line.text().is_ok_and(|text| declared_delimiter(text).is_some()) {
+                continue;
+            }
+            let mut record = self.parse_record(line)?;
+            let is_title = self.title_lines.is_some_and(|title_lines| record.line <= title_lines);
+            let Ok(fields) = &mut record.fields else {
+                if is_title {
+                    continue;
+                }
+                return Ok(Some(record));
+            };
+            let DelimitedReader { lines, delimiter, quotes, judge, .. } = self;
+            let role = match self.title_lines {
+                Some(_) if fields.iter().any(|field| !field.trim().is_empty()) => {
+                    judge.add_head_row(fields);
+                    if is_title { RowRole::Filler } else { RowRole::Record }
+                }
+                _ => judge.judge(fields, || is_table_finished(lines, delimiter, *quotes))?,
+            };
+            match role {
+                RowRole::Record => {
+                    self.append_partition_columns(fields);
+                    return Ok(Some(record));
+                }
+                RowRole::Filler => {}
+                RowRole::Totals => self.warnings.record("the line is a row of totals, and is left out"),
+                RowRole::Footnote => self.warnings.record("the line is a note below the table, and is left out"),
+            }
         }
-        if self.is_header_next {
-            self.is_header_next = false;
+        Ok(None)
+    }
+
+    fn append_partition_columns(&mut self, fields: &mut Vec<String>) {
+        if self.title_lines.take().is_some() {
             self.partition.retain(|column| !fields.iter().any(|name| name.trim() == column.name));
             fields.extend(self.partition.iter().map(|column| column.name.clone()));
         } else {
             fields.extend(self.partition.iter().map(|column| column.value.clone().unwrap_or_default()));
-        }
-        Ok(fields)
-    }
-
-    /// Returns the next record, skipping blank lines.
-    pub fn next_record(&mut self) -> std::io::Result<Option<DelimitedRecord>> {
-        loop {
-            let Some(line) = self.lines.next_line()? else { return Ok(None) };
-            if !line.is_blank() {
-                return self.parse_record(line).map(Some);
-            }
         }
     }
 
@@ -119,7 +156,7 @@ impl DelimitedReader {
     fn parse_record(&mut self, first: InputLine) -> std::io::Result<DelimitedRecord> {
         let line = first.number;
         let spare_fields = std::mem::take(&mut self.spare_fields);
-        let fields = match first.text() {
+        let mut fields = match first.text() {
             Err(reason) => Err(reason),
             Ok(text) => match split_into(spare_fields, text, &self.delimiter, self.quotes) {
                 Some(fields) => Ok(fields),
@@ -127,7 +164,10 @@ impl DelimitedReader {
             },
         };
         self.lines.recycle(first);
-        Ok(DelimitedRecord { line, fields: fields.and_then(|fields| self.append_partition_columns(fields)) })
+        if fields.as_ref().is_ok_and(|fields| fields.len() > MAX_FIELDS) {
+            fields = Err(RejectReason::for_line(format!("the line has more than {MAX_FIELDS} fields")));
+        }
+        Ok(DelimitedRecord { line, fields })
     }
 
     /// Parses a record whose first line ends inside a quote. If no following line closes the quote, only the first line
@@ -179,45 +219,84 @@ pub fn parse_delimiter(text: &str) -> Result<&str, String> {
     Ok(if matches!(text, "\\t" | "tab") { "\t" } else { text })
 }
 
-/// Detects the delimiter of the lines that follow, without consuming any.
-pub(crate) fn peek_delimiter(lines: &mut LineReader, quotes: QuoteStyle) -> std::io::Result<&'static str> {
-    let mut head = lines.peek(0)?.and_then(|line| line.text().ok()).unwrap_or_default().to_owned();
-    for skipped in 1..=MAX_RECORD_LINES {
-        if head.len() > MAX_HEADER_BYTES
-            || DELIMITERS.iter().all(|delimiter| split_fields(&head, delimiter, quotes).is_some())
+/// Returns true if the next lines have at most one cell each, so that they are empty or notes below the table.
+fn is_table_finished(lines: &mut LineReader, delimiter: &str, quotes: QuoteStyle) -> std::io::Result<bool> {
+    for skipped in 0..MAX_HEAD_ROWS {
+        if lines.peeked_bytes(skipped) > MAX_HEAD_BYTES {
+            return Ok(false);
+        }
+        let Some(line) = lines.peek(skipped)? else { break };
+        let fields = line.text().ok().and_then(|text| split_fields(text, delimiter, quotes));
+        if fields.is_none_or(|fields| fields.iter().filter(|field| !field.trim().is_empty()).count() > 1) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the delimiter that Excel's first line `sep=;` declares. A sheet that is saved again pads that line.
+fn declared_delimiter(line: &str) -> Option<&str> {
+    let rest = line.strip_prefix('"').unwrap_or(line).strip_prefix("sep=")?;
+    let delimiter = rest.get(..1).filter(|delimiter| parse_delimiter(delimiter).is_ok())?;
+    rest[1..].chars().all(|c| c == '"' || c == '\r' || delimiter.starts_with(c)).then_some(delimiter)
+}
+
+/// Where a table begins in a file, and how its fields are separated.
+pub(crate) struct TableStart {
+    pub(crate) delimiter: String,
+    /// The number of lines above the header.
+    pub(crate) title_lines: u64,
+}
+
+impl TableStart {
+    /// Looks at the first lines, without consuming any. An empty `delimiter` is detected, and defaults to a comma.
+    pub(crate) fn find(lines: &mut LineReader, delimiter: &str, quotes: QuoteStyle) -> TableStart {
+        let mut head: Vec<String> = Vec::new();
+        // A failure is reported when its line is read.
+        while head.len() <= MAX_RECORD_LINES
+            && lines.peeked_bytes(head.len()) <= MAX_HEAD_BYTES
+            && let Ok(Some(line)) = lines.peek(head.len())
         {
-            break;
+            head.push(String::from_utf8_lossy(&line.bytes).into_owned());
         }
-        let Some(Ok(text)) = lines.peek(skipped)?.map(InputLine::text) else { break };
-        head.push('\n');
-        head.push_str(text);
-    }
-    Ok(detect_delimiter(&head, quotes))
-}
-
-/// Detects the delimiter that splits the first record of `head` into the most fields; defaults to a comma. One that
-/// explains the record's quotes is preferred, because the others may be part of a quoted heading.
-pub fn detect_delimiter(head: &str, quotes: QuoteStyle) -> &'static str {
-    // Of equal candidates, the last is returned.
-    let best = DELIMITERS.into_iter().rev().max_by_key(|delimiter| {
-        let fields = split_first_record(head, delimiter, quotes).unwrap_or_default();
-        let explains_quotes = fields.len() > 1 && fields.iter().all(|field| !field.contains('"'));
-        (explains_quotes, fields.len())
-    });
-    best.unwrap_or(DELIMITERS[0])
-}
-
-/// Splits the first line, and as many more as it takes to close its quotes.
-fn split_first_record(head: &str, delimiter: &str, quotes: QuoteStyle) -> Option<Vec<String>> {
-    let mut end = 0;
-    for line in head.split_inclusive('\n').take(MAX_RECORD_LINES + 1) {
-        end += line.len();
-        let fields = split_fields(&head[..end], delimiter, quotes);
-        if fields.is_some() || end > MAX_HEADER_BYTES {
-            return fields;
+        let declared = head.first().and_then(|line| declared_delimiter(line)).map(str::to_owned);
+        if declared.is_some() {
+            head[0].clear();
         }
+        let known = Some(delimiter).filter(|given| !given.is_empty()).or(declared.as_deref());
+        let candidates = known.map_or(DELIMITERS.to_vec(), |known| vec![known]);
+        // Of equal candidates, the last is returned.
+        let scored = candidates.into_iter().rev().map(|candidate| TableStart::score(&head, candidate, quotes));
+        let best = scored.max_by_key(|(score, _)| *score).map(|(_, start)| start);
+        best.unwrap_or(TableStart { delimiter: DELIMITERS[0].to_owned(), title_lines: 0 })
     }
-    None
+
+    /// Finds the header if `delimiter` separates the fields of `head`, and rates the result by what matters most first.
+    fn score(head: &[String], delimiter: &str, quotes: QuoteStyle) -> ([usize; 5], TableStart) {
+        let mut rows = Vec::new();
+        let mut starts = Vec::new();
+        let mut start = 0;
+        while start < head.len() && rows.len() < MAX_HEAD_ROWS {
+            let mut ends = (start + 1..=head.len()).filter(|end| *end == start + 1 || head[end - 1].contains('"'));
+            let record =
+                ends.find_map(|end| Some((split_fields(&head[start..end].join("\n"), delimiter, quotes)?, end)));
+            let Some((fields, end)) = record else { break };
+            rows.push(fields);
+            starts.push(start as u64);
+            start = end;
+        }
+        let index = find_header(&rows);
+        let header = rows.get(index).map_or(&[][..], Vec::as_slice);
+        let width = header.len();
+        // Other delimiters may be part of a quoted heading.
+        let explains_quotes = header.iter().all(|field| !field.contains('"'));
+        let agreeing_rows = rows[index..].iter().filter(|row| row.len() == width).count();
+        let score = match width {
+            0 | 1 => [0; 5],
+            _ => [1, usual_name_count(header), explains_quotes.into(), agreeing_rows, width],
+        };
+        (score, TableStart { delimiter: delimiter.to_owned(), title_lines: starts.get(index).copied().unwrap_or(0) })
+    }
 }
 
 /// Splits `text` into fields, or returns `None` if a quote is not closed.
@@ -242,6 +321,8 @@ fn split_into(mut fields: Vec<String>, text: &str, delimiter: &str, quotes: Quot
             && let Some(quoted) = rest.strip_prefix('"')
         {
             rest = read_quoted(quoted, quotes, field)?;
+        } else if quotes != QuoteStyle::None && rest.starts_with(' ') && delimiter != " " {
+            rest = read_padded_quoted(rest, delimiter, quotes, field).unwrap_or(rest);
         }
         let Some(end) = find_delimiter(rest, delimiter) else {
             field.push_str(rest);
@@ -252,6 +333,17 @@ fn split_into(mut fields: Vec<String>, text: &str, delimiter: &str, quotes: Quot
     }
     fields.truncate(count);
     Some(fields)
+}
+
+/// Reads a field that is quoted as a whole after spaces, as people type it, and returns the text that follows.
+fn read_padded_quoted<'a>(text: &'a str, delimiter: &str, quotes: QuoteStyle, field: &mut String) -> Option<&'a str> {
+    let mut content = String::new();
+    let rest =
+        read_quoted(text.trim_start_matches(' ').strip_prefix('"')?, quotes, &mut content)?.trim_start_matches(' ');
+    (rest.is_empty() || rest.starts_with(delimiter)).then(|| {
+        *field = content;
+        rest
+    })
 }
 
 fn find_delimiter(text: &str, delimiter: &str) -> Option<usize> {
@@ -306,6 +398,11 @@ pub fn read_header(records: &mut DelimitedReader, name: &str) -> Result<Vec<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn detect_delimiter(text: &str) -> String {
+        let mut lines = LineReader::new(Box::new(std::io::Cursor::new(text.to_owned())));
+        TableStart::find(&mut lines, "", QuoteStyle::Doubled).delimiter
+    }
     use proptest::prelude::*;
     use std::io::Cursor;
 
@@ -345,7 +442,7 @@ mod tests {
         let lines =
             [("user,item", ","), ("a\tb\tc,d", "\t"), ("a;b,c;d", ";"), ("1::2::5", "::"), ("x|y", "|"), ("one", ",")];
         for (line, delimiter) in lines {
-            assert_eq!(detect_delimiter(line, QuoteStyle::Doubled), delimiter, "{line}");
+            assert_eq!(detect_delimiter(line), delimiter, "{line}");
         }
         assert_eq!(split_fields("1::2::5", "::", QuoteStyle::Doubled).unwrap(), ["1", "2", "5"]);
     }
@@ -397,10 +494,9 @@ mod tests {
                 headings.insert(position, "\"Price, net; a, b, c \r\n\n(EUR)\"");
                 names.insert(position, "Price, net; a, b, c (EUR)");
                 let text = format!("{}\n{}\n", headings.join(delimiter), ["1", "2", "3"].join(delimiter));
-                assert_eq!(detect_delimiter(&text, QuoteStyle::Doubled), delimiter, "{text}");
+                assert_eq!(detect_delimiter(&text), delimiter, "{text}");
 
-                let mut lines = LineReader::new(Box::new(std::io::Cursor::new(text)));
-                assert_eq!(peek_delimiter(&mut lines, QuoteStyle::Doubled).unwrap(), delimiter);
+                let lines = LineReader::new(Box::new(std::io::Cursor::new(text)));
                 let mut records = DelimitedReader::new(lines, delimiter, QuoteStyle::Doubled);
                 assert_eq!(read_header(&mut records, "file").unwrap(), names);
                 let row = records.next_record().unwrap().unwrap();

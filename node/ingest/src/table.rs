@@ -5,11 +5,13 @@ use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::{InputFile, PartitionColumn};
 use crate::json::{self, JsonObject};
+pub(crate) use crate::names::simplify;
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::ObjectReader;
 use crate::parquet::unreadable_reason;
 use crate::records::{self, DelimitedReader};
 use crate::row::{RejectReason, SourceRow};
+use crate::warnings::ImportWarnings;
 use docent_api::uploads::UploadFormat;
 use serde_json::Value;
 
@@ -42,7 +44,7 @@ pub(crate) struct RowChange {
 }
 
 enum RowFormat {
-    Delimited(DelimitedReader),
+    Delimited(Box<DelimitedReader>),
     Objects(Box<ObjectReader>),
 }
 
@@ -57,7 +59,7 @@ impl TableReader {
                 if dialect.has_header {
                     names = records::read_header(&mut records, input.name())?;
                 }
-                RowFormat::Delimited(records)
+                RowFormat::Delimited(Box::new(records))
             }
         };
         Ok(TableReader {
@@ -69,6 +71,18 @@ impl TableReader {
             change: None,
             has_change_records: false,
         })
+    }
+
+    /// Makes the reader count the rows of totals and the notes that it leaves out in `warnings`.
+    pub fn report_to(&mut self, warnings: &ImportWarnings) {
+        if let RowFormat::Delimited(records) = &mut self.rows {
+            records.report_to(warnings);
+        }
+    }
+
+    /// Returns the delimiter, which is empty for JSON objects.
+    pub(crate) fn delimiter(&self) -> &str {
+        if let RowFormat::Delimited(records) = &self.rows { records.delimiter() } else { "" }
     }
 
     /// Returns the cells of the next row, or the reason why its line is rejected.
@@ -139,7 +153,16 @@ pub fn is_missing(cell: &str) -> bool {
     matches!(cell, "" | "NULL" | "null" | "\\N" | "NA" | "N/A" | "NaN" | "nan" | "NaT" | "None")
 }
 
-/// Keeps only the letters, the digits and `#`, in lower case, so that `Email (Billing)` equals `email_billing`.
-pub(crate) fn simplify(text: &str) -> String {
-    text.chars().filter(|c| c.is_alphanumeric() || *c == '#').flat_map(char::to_lowercase).collect()
+/// Returns a cell without its padding. Exports write a code as the formula `="007"`, so that a spreadsheet keeps its zeros.
+pub(crate) fn cell_content(cell: &str) -> &str {
+    let text = cell.trim();
+    text.strip_prefix("=\"").and_then(|rest| rest.strip_suffix('"')).unwrap_or(text)
+}
+
+/// Returns true for what a spreadsheet shows in place of a formula's result, such as `#N/A` or `#DIV/0!`.
+pub(crate) fn is_formula_error(cell: &str) -> bool {
+    let Some(name) = cell.strip_prefix('#') else { return false };
+    let is_error_name =
+        |name: &str| name.len() > 2 && name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'/' | b'0'));
+    name == "N/A" || name.strip_suffix(['!', '?']).is_some_and(is_error_name)
 }

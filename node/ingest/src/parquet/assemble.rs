@@ -60,23 +60,30 @@ struct ColumnRecord {
 trait RecordReader: Send {
     /// Reads the column's next record, and returns false if it has none. Drops values that exceed the budget.
     fn read(&mut self, record: &mut ColumnRecord, budget: &mut RowBudget) -> Result<bool, ParquetError>;
+
+    /// Reads the next value of a top-level column that is no list. Every call of a reader must then be this one.
+    fn next_scalar(&mut self, batch_rows: usize) -> Result<Option<Value>, ParquetError>;
 }
 
 struct TypedReader<T: DataType> {
     reader: ColumnReaderImpl<T>,
     buffer: Vec<T::T>,
+    /// The definition levels of a batch of scalars, and the indexes of its rows and values that have not been read.
+    levels: Vec<i16>,
+    rows: Range<usize>,
+    next_value: usize,
     kind: ValueKind,
     convert: fn(&T::T, ValueKind) -> Value,
 }
 
 impl<T: DataType> TypedReader<T> {
     fn boxed(
-        column: ColumnDescPtr,
-        pages: Box<dyn PageReader>,
+        (column, pages, kind): (ColumnDescPtr, Box<dyn PageReader>, ValueKind),
         convert: fn(&T::T, ValueKind) -> Value,
     ) -> Box<dyn RecordReader> {
-        let kind = ValueKind::for_column(&column);
-        Box::new(TypedReader::<T> { reader: ColumnReaderImpl::new(column, pages), buffer: Vec::new(), kind, convert })
+        let reader = ColumnReaderImpl::new(column, pages);
+        let (buffer, levels) = (Vec::new(), Vec::new());
+        Box::new(TypedReader::<T> { reader, buffer, levels, rows: 0..0, next_value: 0, kind, convert })
     }
 }
 
@@ -97,6 +104,21 @@ impl<T: DataType> RecordReader for TypedReader<T> {
         self.buffer.shrink_to(BUFFER_VALUES);
         Ok(level_count > 0)
     }
+
+    fn next_scalar(&mut self, batch_rows: usize) -> Result<Option<Value>, ParquetError> {
+        if self.rows.is_empty() {
+            self.buffer.clear();
+            self.levels.clear();
+            self.rows = 0..self.reader.read_records(batch_rows, Some(&mut self.levels), None, &mut self.buffer)?.0;
+            self.next_value = 0;
+        }
+        let Some(row) = self.rows.next() else { return Ok(None) };
+        if self.levels.get(row) == Some(&0) {
+            return Ok(Some(Value::Null));
+        }
+        self.next_value += 1;
+        Ok(self.buffer.get(self.next_value - 1).map(|raw| (self.convert)(raw, self.kind)))
+    }
 }
 
 fn heap_bytes(value: &Value) -> usize {
@@ -115,34 +137,32 @@ pub(super) struct ColumnCursor {
     column: ColumnDescPtr,
     reader: Box<dyn RecordReader>,
     record: ColumnRecord,
+    batch_rows: usize,
 }
 
 impl ColumnCursor {
-    pub(super) fn new(column: ColumnDescPtr, pages: Box<dyn PageReader>) -> ColumnCursor {
-        let descriptor = column.clone();
+    pub(super) fn new(
+        column: ColumnDescPtr,
+        pages: Box<dyn PageReader>,
+        kind: ValueKind,
+        batch_rows: usize,
+    ) -> ColumnCursor {
+        let source = (column.clone(), pages, kind);
         let reader = match column.physical_type() {
-            PhysicalType::BOOLEAN => TypedReader::<BoolType>::boxed(descriptor, pages, |flag, _| Value::Bool(*flag)),
-            PhysicalType::INT32 => {
-                TypedReader::<Int32Type>::boxed(descriptor, pages, |int, kind| values::int32(*int, kind))
-            }
-            PhysicalType::INT64 => {
-                TypedReader::<Int64Type>::boxed(descriptor, pages, |int, kind| values::int64(*int, kind))
-            }
-            PhysicalType::INT96 => TypedReader::<Int96Type>::boxed(descriptor, pages, |time, _| values::int96(time)),
-            PhysicalType::FLOAT => TypedReader::<FloatType>::boxed(descriptor, pages, |float, _| values::float(*float)),
-            PhysicalType::DOUBLE => {
-                TypedReader::<DoubleType>::boxed(descriptor, pages, |float, _| values::double(*float))
-            }
+            PhysicalType::BOOLEAN => TypedReader::<BoolType>::boxed(source, |flag, _| Value::Bool(*flag)),
+            PhysicalType::INT32 => TypedReader::<Int32Type>::boxed(source, |int, kind| values::int32(*int, kind)),
+            PhysicalType::INT64 => TypedReader::<Int64Type>::boxed(source, |int, kind| values::int64(*int, kind)),
+            PhysicalType::INT96 => TypedReader::<Int96Type>::boxed(source, |time, _| values::int96(time)),
+            PhysicalType::FLOAT => TypedReader::<FloatType>::boxed(source, |float, _| values::float(*float)),
+            PhysicalType::DOUBLE => TypedReader::<DoubleType>::boxed(source, |float, _| values::double(*float)),
             PhysicalType::BYTE_ARRAY => {
-                TypedReader::<ByteArrayType>::boxed(descriptor, pages, |bytes, kind| values::bytes(bytes.data(), kind))
+                TypedReader::<ByteArrayType>::boxed(source, |bytes, kind| values::bytes(bytes.data(), kind))
             }
             PhysicalType::FIXED_LEN_BYTE_ARRAY => {
-                TypedReader::<FixedLenByteArrayType>::boxed(descriptor, pages, |bytes, kind| {
-                    values::bytes(bytes.data(), kind)
-                })
+                TypedReader::<FixedLenByteArrayType>::boxed(source, |bytes, kind| values::bytes(bytes.data(), kind))
             }
         };
-        ColumnCursor { column, reader, record: ColumnRecord::default() }
+        ColumnCursor { column, reader, record: ColumnRecord::default(), batch_rows }
     }
 
     fn load_row(&mut self, budget: &mut RowBudget) -> Result<(), ParquetError> {
@@ -235,17 +255,32 @@ impl RowShape {
         Ok(RowShape { fields })
     }
 
+    pub(super) fn names(&self) -> Vec<String> {
+        self.fields.iter().map(|field| field.name.clone()).collect()
+    }
+
     /// Reads the next row. A row that is too large is skipped and rejected.
     pub(super) fn read_row(&self, columns: &mut [ColumnCursor]) -> Result<RowResult, ParquetError> {
         let mut budget = RowBudget::default();
-        for column in columns.iter_mut() {
-            column.load_row(&mut budget)?;
-            if budget.is_exceeded() {
-                column.release_row();
+        let mut row = Vec::with_capacity(self.fields.len());
+        for field in &self.fields {
+            if matches!(field.shape, FieldShape::Leaf) && field.repetition != Repetition::REPEATED {
+                let column = &mut columns[field.columns.start];
+                let value = column.reader.next_scalar(column.batch_rows)?.ok_or_else(|| column.corruption_error())?;
+                if budget.spend(VALUE_BYTES + heap_bytes(&value)) {
+                    row.push(value);
+                }
+                continue;
             }
+            for column in &mut columns[field.columns.clone()] {
+                column.load_row(&mut budget)?;
+                if budget.is_exceeded() {
+                    column.release_row();
+                }
+            }
+            row.push(field.read(columns, &mut budget)?);
+            columns[field.columns.clone()].iter_mut().for_each(ColumnCursor::release_row);
         }
-        let row = read_struct(&self.fields, columns, &mut budget)?;
-        columns.iter_mut().for_each(ColumnCursor::release_row);
         if budget.is_exceeded() {
             return Ok(Err(RejectReason::for_line(format!("the row is larger than {} MiB", MAX_ROW_BYTES >> 20))));
         }

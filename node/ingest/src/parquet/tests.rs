@@ -94,11 +94,15 @@ fn write_file_with(path: &Path, fields: &str, columns: Vec<TestColumn>, properti
     writer.close().unwrap();
 }
 
-fn read_all_rows(mut rows: ParquetRows) -> Result<Vec<RowResult>> {
+fn read_all_rows(mut rows: ParquetRows) -> Result<Vec<Result<JsonObject, RejectReason>>> {
     std::iter::from_fn(|| rows.next_row().transpose()).map(|row| Ok(row?.record)).collect()
 }
 
-fn read_with_limits(limits: PageLimits, fields: &str, columns: Vec<TestColumn>) -> Result<Vec<RowResult>> {
+fn read_with_limits(
+    limits: PageLimits,
+    fields: &str,
+    columns: Vec<TestColumn>,
+) -> Result<Vec<Result<JsonObject, RejectReason>>> {
     let file = tempfile::NamedTempFile::new().unwrap();
     write_file(file.path(), fields, columns);
     read_all_rows(ParquetRows::open_with_limits(&InputFile::open(file.path())?, limits)?)
@@ -260,7 +264,7 @@ impl RowDecoder for FailingDecoder {
             return (self.end)();
         }
         self.rows_left -= 1;
-        Ok(Some(Ok(JsonObject::new())))
+        Ok(Some(Ok(Vec::new())))
     }
 }
 
@@ -269,9 +273,10 @@ fn a_decoder_that_ends_early_fails_the_import() {
     let ends: [DecoderEnd; 3] = [|| Ok(None), || Err(ParquetError::General("damaged".to_owned())), || panic!("a bug")];
     for end in ends {
         let decoder = Box::new(FailingDecoder { rows_left: 3, end });
-        let failure =
-            read_all_rows(ParquetRows { name: "f".to_owned(), decoder, rows_read: 0, row_count: 6 }).unwrap_err();
-        let expected = "f cannot be read as a parquet file: it ended after 3 of 6 rows";
+        let (_dir, input) = crate::test_support::temp_input("PAR1");
+        let expected = &format!("{} cannot be read as a parquet file: it ended after 3 of 6 rows", input.name());
+        let rows = ParquetRows { input, names: Vec::new(), is_selective: false, decoder, rows_read: 0, row_count: 6 };
+        let failure = read_all_rows(rows).unwrap_err();
         assert!(failure.to_string().starts_with(expected), "{failure}");
         assert!(matches!(failure, IngestError::Unreadable { .. }));
     }
@@ -286,7 +291,7 @@ fn a_file_that_is_cut_short_is_refused() {
 }
 
 /// Reads a file of two rows. The first is a list of one text of 1,000 bytes, and the second a list of `count` of them.
-fn read_long_list(limits: PageLimits, count: usize) -> Result<Vec<RowResult>> {
+fn read_long_list(limits: PageLimits, count: usize) -> Result<Vec<Result<JsonObject, RejectReason>>> {
     let text = "x".repeat(1_000);
     let definitions = vec![1; count + 1];
     let mut repetitions = vec![1; count + 1];

@@ -43,6 +43,10 @@ pub(super) enum ValueKind {
     Timestamp {
         unit_nanos: i64,
     },
+    /// A timestamp that is wanted as a number of milliseconds.
+    Milliseconds {
+        unit_nanos: i64,
+    },
     Uuid,
     Json,
     Float16,
@@ -118,6 +122,7 @@ pub(super) fn int64(int: i64, kind: ValueKind) -> Value {
             time_text(i128::from(int) * i128::from(unit_nanos), |time| time.time().to_string())
         }
         ValueKind::Timestamp { unit_nanos } => timestamp(i128::from(int) * i128::from(unit_nanos)),
+        ValueKind::Milliseconds { unit_nanos } => (int / (MILLISECOND_NANOS / unit_nanos)).into(),
         _ => int.into(),
     }
 }
@@ -149,7 +154,8 @@ fn civil_time(nanos_since_1970: i128) -> Option<DateTime> {
 
 /// Keeps the shortest digits of the 32-bit number: 19.99, not 19.989999771118164.
 pub(super) fn float(float: f32) -> Value {
-    double(float.to_string().parse().unwrap_or(f64::NAN))
+    let is_small_and_whole = float.fract() == 0.0 && float.abs() < 1e7;
+    double(if is_small_and_whole { float.into() } else { float.to_string().parse().unwrap_or(f64::NAN) })
 }
 
 /// NaN is null, because data frames write it for a missing value.

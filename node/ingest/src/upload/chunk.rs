@@ -7,7 +7,6 @@ use crate::error::IngestError;
 use crate::file::InputFile;
 use crate::row::{ImportRecord, ImportSource, SourceRow};
 use docent_api::uploads::UploadFormat;
-use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 
 /// Reading stops after this many rejected rows, which bounds the size of a response.
 const MAX_REJECTED_ROWS: usize = 1_000;
@@ -33,9 +32,9 @@ pub(super) struct ChunkRows<T> {
 
 impl<T> ChunkRows<T> {
     /// Estimates how many bytes of a whole file's `text` precede the next row. Its source may have read far ahead.
-    pub(super) fn position_in_whole_file(&self, text: &[u8], encoding: &'static Encoding) -> usize {
+    pub(super) fn position_in_whole_file(&self, text: &[u8], line_break: &[u8]) -> usize {
         match self.rows.last() {
-            Some(row) if !self.is_finished => length_of_lines(text, row.line, encoding).min(text.len() - 1),
+            Some(row) if !self.is_finished => length_of_lines(text, row.line, line_break).min(text.len() - 1),
             _ => text.len(),
         }
     }
@@ -79,25 +78,20 @@ pub(super) fn read_rows<S: ImportSource>(
     ChunkRows { rows, lines_read, is_finished: false, error: None }
 }
 
-/// Returns a line feed in `encoding`. No supported encoding has these bytes inside another character.
-pub(super) fn line_feed(encoding: &'static Encoding) -> &'static [u8] {
-    if encoding == UTF_16LE {
-        b"\n\0"
-    } else if encoding == UTF_16BE {
-        b"\0\n"
-    } else {
-        b"\n"
-    }
-}
-
 /// Returns the length of the first `line_count` lines of `text`, including their line breaks.
-pub(super) fn length_of_lines(text: &[u8], line_count: u64, encoding: &'static Encoding) -> usize {
+pub(super) fn length_of_lines(text: &[u8], line_count: u64, line_break: &[u8]) -> usize {
     let Some(last_line) = (line_count as usize).checked_sub(1) else { return 0 };
-    let line_feed = line_feed(encoding);
-    let mut line_feeds = text.chunks_exact(line_feed.len()).enumerate().filter(|(_, unit)| *unit == line_feed);
-    match line_feeds.nth(last_line) {
-        Some((index, _)) => (index + 1) * line_feed.len(),
+    let mut line_breaks = text.chunks_exact(line_break.len()).enumerate().filter(|(_, unit)| *unit == line_break);
+    match line_breaks.nth(last_line) {
+        Some((index, _)) => (index + 1) * line_break.len(),
         // The last line of a file needs no line break.
         None => text.len(),
     }
+}
+
+/// Counts the rows of only separators with which `text` begins. A spreadsheet may save a million of them.
+pub(super) fn count_empty_rows(text: &[u8], delimiter: &str, line_break: &[u8]) -> u64 {
+    let is_empty = |byte: &u8| *byte == 0 || byte.is_ascii_whitespace() || delimiter.as_bytes() == [*byte];
+    let units = text.chunks_exact(line_break.len()).take_while(|unit| unit.iter().all(is_empty));
+    units.filter(|unit| *unit == line_break).count() as u64
 }

@@ -7,10 +7,12 @@ use crate::error::{CliError, Result};
 use crate::import::report::ImportReport;
 use crate::output::{self, ProgressReporter};
 use docent_api::uploads::UploadFormat;
+use docent_ingest::column_formats::ColumnFormats;
 use docent_ingest::csv::CsvDialect;
 use docent_ingest::file::InputFile;
 use docent_ingest::item_files::row_format;
-use docent_ingest::row::{RejectReason, SourceRow};
+use docent_ingest::numbers::NumberFormat;
+use docent_ingest::row::{RejectReason, SourceRow, is_rounded_id};
 use docent_ingest::sql_names::{is_key_name, quote_name};
 use docent_ingest::table::{TableReader, is_missing};
 use rusqlite::{Connection, params_from_iter};
@@ -35,7 +37,7 @@ impl ColumnType {
             return ColumnType::Unknown;
         }
         let unsigned = cell.strip_prefix('-').unwrap_or(cell);
-        if !matches!(unsigned.as_bytes(), [b'1'..=b'9', ..] | [b'0'] | [b'0', b'.', ..]) {
+        if !matches!(unsigned.as_bytes(), [b'1'..=b'9', ..] | [b'0'] | [b'0', b'.', ..]) || is_rounded_id(cell) {
             ColumnType::Text
         } else if cell.parse::<i64>().is_ok() {
             ColumnType::Integer
@@ -82,6 +84,8 @@ struct FileRows<'a> {
     has_names: bool,
     /// The table's column for each of the file's columns so far.
     column_indexes: Vec<usize>,
+    /// The columns whose numbers have commas, at which SQLite would cut them off.
+    number_formats: Vec<(usize, NumberFormat)>,
     progress: ProgressReporter,
 }
 
@@ -89,9 +93,15 @@ impl<'a> FileRows<'a> {
     fn open(action: &str, file: &'a InputFile, dialect: &CsvDialect) -> Result<FileRows<'a>> {
         let format = row_format(file);
         let is_delimited = format == UploadFormat::Csv;
+        let reader = TableReader::open(file, dialect, format)?;
+        let formats = ColumnFormats::new(file, dialect, format);
+        let names = reader.names.iter().enumerate().filter(|(_, name)| !is_key_name(name));
         Ok(FileRows {
             file,
-            reader: TableReader::open(file, dialect, format)?,
+            number_formats: names
+                .filter_map(|(index, name)| Some((index, formats.numbers_with_commas(name)?)))
+                .collect(),
+            reader,
             is_delimited,
             has_names: dialect.has_header || !is_delimited,
             column_indexes: Vec::new(),
@@ -113,7 +123,25 @@ impl<'a> FileRows<'a> {
             let actual = output::pluralize(cell_count as u64, "field");
             row.record = Err(RejectReason::for_line(format!("{actual} where the first line has {column_count}")));
         }
+        row.record = row.record.and_then(|cells| self.normalize_numbers(cells));
         Ok(Some(row))
+    }
+
+    fn normalize_numbers(&self, mut cells: Vec<String>) -> std::result::Result<Vec<String>, RejectReason> {
+        for (index, format) in &self.number_formats {
+            let cell = cells[*index].trim();
+            if is_missing(cell) {
+                continue;
+            }
+            let amount = format
+                .parse_amount(cell)
+                .map_err(|message| RejectReason::for_field(&self.reader.names[*index], message))?;
+            cells[*index] = match amount.currency {
+                Some(currency) => format!("{} {currency}", amount.digits),
+                None => amount.digits,
+            };
+        }
+        Ok(cells)
     }
 
     fn add_columns(&mut self, columns: &mut Vec<TableColumn>) -> Result<()> {

@@ -30,6 +30,80 @@ pub struct IngestEventsRequest {
     /// events are durable. Default: false.
     #[serde(default)]
     pub defer: bool,
+    /// Events as columns, in place of `events`. This is the cheapest form for a large batch that is sorted by user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub columns: Option<EventColumns>,
+}
+
+/// Up to 10,000 events, with a list for each field of `Event`. A list is empty, or has an entry for each item id. The
+/// results have no `log_position`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct EventColumns {
+    /// A random number that is the same in all retries of this batch, on any node. A prompt retry then reports the
+    /// events that an earlier attempt has stored as `accepted`, and not as `duplicate`.
+    pub batch_key: Option<u64>,
+    #[serde(deserialize_with = "list::bounded")]
+    pub item_id: Vec<String>,
+    #[serde(deserialize_with = "list::bounded")]
+    pub user_id: Vec<Option<String>>,
+    #[serde(deserialize_with = "list::bounded")]
+    pub event_id: Vec<Option<String>>,
+    #[serde(rename = "type", deserialize_with = "list::bounded")]
+    pub event_type: Vec<Option<String>>,
+    #[serde(deserialize_with = "list::bounded")]
+    pub value: Vec<Option<f64>>,
+    #[serde(deserialize_with = "list::bounded")]
+    pub timestamp: Vec<Option<Timestamp>>,
+    #[serde(deserialize_with = "list::bounded")]
+    pub session_id: Vec<Option<String>>,
+    #[serde(deserialize_with = "list::bounded")]
+    pub recommendation_id: Vec<Option<String>>,
+    #[serde(deserialize_with = "list::bounded")]
+    pub position: Vec<Option<u32>>,
+    #[serde(deserialize_with = "list::bounded")]
+    #[schema(value_type = Vec<Option<BTreeMap<String, AttributeValue>>>)]
+    pub context: Vec<Option<attributes::Attributes>>,
+}
+
+impl EventColumns {
+    /// Returns the events, in order.
+    ///
+    /// # Errors
+    /// `Invalid`, naming a list that has the wrong length.
+    pub fn into_events(self) -> docent_types::Result<impl Iterator<Item = Event>> {
+        let count = self.item_id.len();
+        let mut user_ids = column_cells("user_id", self.user_id, count)?;
+        let mut event_ids = column_cells("event_id", self.event_id, count)?;
+        let mut types = column_cells("type", self.event_type, count)?;
+        let mut values = column_cells("value", self.value, count)?;
+        let mut timestamps = column_cells("timestamp", self.timestamp, count)?;
+        let mut session_ids = column_cells("session_id", self.session_id, count)?;
+        let mut recommendation_ids = column_cells("recommendation_id", self.recommendation_id, count)?;
+        let mut positions = column_cells("position", self.position, count)?;
+        let mut contexts = column_cells("context", self.context, count)?;
+        Ok(self.item_id.into_iter().map(move |item_id| Event {
+            event_id: event_ids.next().flatten(),
+            user_id: user_ids.next().flatten().unwrap_or_default(),
+            item_id,
+            event_type: types.next().flatten(),
+            value: values.next().flatten().map(|value| value as f32),
+            timestamp: timestamps.next().flatten(),
+            session_id: session_ids.next().flatten(),
+            recommendation_id: recommendation_ids.next().flatten(),
+            position: positions.next().flatten(),
+            context: contexts.next().flatten().map(attributes::Attributes::into_texts).unwrap_or_default(),
+            import: None,
+        }))
+    }
+}
+
+fn column_cells<T>(name: &str, cells: Vec<T>, event_count: usize) -> docent_types::Result<std::vec::IntoIter<T>> {
+    if !cells.is_empty() && cells.len() != event_count {
+        let message = format!("{name} has {} entries, but item_id has {event_count}", cells.len());
+        return Err(docent_types::Error::invalid(format!("columns.{name}"), message));
+    }
+    Ok(cells.into_iter())
 }
 
 /// The items of one list that a user has seen. Each becomes an event of the type `impression`, and counts once for the

@@ -60,6 +60,16 @@ pub struct EventBatch {
     users: Vec<(UserId, u32)>,
     has_browser_events: bool,
     block: BlockBytes,
+    attempt: Option<BatchAttempt>,
+}
+
+/// One attempt of a client to store a batch, which may take several commands on each shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchAttempt {
+    /// The client's random number, which all attempts share.
+    pub batch_key: u64,
+    /// The gateway's random number for this attempt.
+    pub id: u64,
 }
 
 impl EventBatch {
@@ -76,7 +86,16 @@ impl EventBatch {
             has_browser_events |= event.has_browser_mark();
             writer.push(&event.into());
         }
-        EventBatch { users, has_browser_events, block: BlockBytes(writer.finish()) }
+        EventBatch { users, has_browser_events, block: BlockBytes(writer.finish()), attempt: None }
+    }
+
+    /// Names the attempt. In an idempotent command, events that an earlier attempt has stored are then no duplicates.
+    pub fn set_attempt(&mut self, attempt: Option<BatchAttempt>) {
+        self.attempt = attempt;
+    }
+
+    pub fn attempt(&self) -> Option<BatchAttempt> {
+        self.attempt
     }
 
     /// Returns the number of events. The impressions of a list count as one.

@@ -1,7 +1,7 @@
 //! The registry of imports, which lets an operator undo an import by its number without having the file. This module
 //! also defines the updates that an import makes to items and users, and their outcomes.
 
-use crate::codec::{FieldSince34, FieldSince35};
+use crate::codec::{FieldSince34, FieldSince35, FieldSince36};
 use crate::error::{Error, Result};
 use crate::id::ItemId;
 use crate::item::ItemChange;
@@ -24,7 +24,23 @@ pub const CONNECTOR_SOURCE_PREFIX: &str = "connect database ";
 pub const UNDO_DEPTH: usize = 10;
 /// The maximum number of fields that one update may remove. A sparse table has more columns than one item may have
 /// attributes.
-pub const MAX_REMOVED_FIELDS: usize = 1_000;
+pub const MAX_REMOVED_FIELDS: usize = 10_000;
+
+/// The bytes that a collection keeps of its imports' declarations. The oldest are dropped first.
+pub const MAX_DECLARATION_BYTES: usize = 32 << 10;
+/// The maximum length of [`ImportEntry::event_types`].
+pub const MAX_IMPORT_EVENT_TYPES: usize = 16;
+
+/// One setting of the schema that an import has changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SchemaDeclaration {
+    /// The keys that lead to the setting in the schema's JSON, such as `types` and `rating`.
+    pub path: Vec<String>,
+    /// The JSON of the setting before the import, which is `null` if it was absent.
+    pub before: String,
+    /// The JSON of the setting as the import left it.
+    pub after: String,
+}
 
 /// The record of one import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,14 +61,34 @@ pub struct ImportEntry {
     pub rejected: u64,
     /// The time at which the import was undone.
     pub undone_ms: Option<i64>,
+    /// The import's changes to the schema. An undone import keeps those on which a later one relies.
+    #[serde(default, with = "FieldSince36::<9>")]
+    pub declarations: Vec<SchemaDeclaration>,
+    /// The types of the import's first events, whose declarations it relies on.
+    #[serde(default, with = "FieldSince36::<10>")]
+    pub event_types: Vec<String>,
 }
 
 impl ImportEntry {
-    /// Checks the length of `source`.
+    /// Returns the approximate size of the declarations.
+    pub fn declaration_bytes(&self) -> usize {
+        let mut bytes = 0;
+        for SchemaDeclaration { path, before, after } in &self.declarations {
+            bytes += path.iter().chain([before, after]).map(|text| text.len() + 2).sum::<usize>();
+        }
+        bytes
+    }
+
+    /// Checks the length of `source`, and the event types.
     ///
     /// # Errors
     /// `Invalid`, naming the field.
     pub fn validate(&self) -> Result<()> {
+        if self.event_types.len() > MAX_IMPORT_EVENT_TYPES {
+            let message = format!("event_types may have at most {MAX_IMPORT_EVENT_TYPES} entries");
+            return Err(Error::invalid("event_types", message));
+        }
+        self.event_types.iter().try_for_each(|name| crate::event::validate_name("event_types", name))?;
         match self.source.len() {
             1..=MAX_SOURCE_BYTES => Ok(()),
             _ => Err(Error::invalid("source", format!("source must have 1 to {MAX_SOURCE_BYTES} bytes"))),

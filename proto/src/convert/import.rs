@@ -2,21 +2,75 @@
 
 use crate::v1;
 use docent_types::arrivals::ConnectorUpdate;
-use docent_types::import::{ImportEntry, ItemUpdate, MAX_REMOVED_FIELDS, UndoProgress, UpdateOutcome, UserUpdate};
+use docent_types::import::{
+    ImportEntry, ItemUpdate, MAX_REMOVED_FIELDS, SchemaDeclaration, UndoProgress, UpdateOutcome, UserUpdate,
+};
 use docent_types::item::{ItemChange, ItemState};
 use docent_types::{Error, SLOTS, event};
 
 impl From<ImportEntry> for v1::Import {
     fn from(import: ImportEntry) -> v1::Import {
-        let ImportEntry { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms } = import;
-        v1::Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms }
+        let ImportEntry {
+            number,
+            source,
+            started_ms,
+            finished_ms,
+            accepted,
+            duplicate,
+            rejected,
+            undone_ms,
+            declarations,
+            event_types,
+        } = import;
+        let declarations = declarations
+            .into_iter()
+            .map(|SchemaDeclaration { path, before, after }| v1::SchemaDeclaration { path, before, after })
+            .collect();
+        v1::Import {
+            number,
+            source,
+            started_ms,
+            finished_ms,
+            accepted,
+            duplicate,
+            rejected,
+            undone_ms,
+            declarations,
+            event_types,
+        }
     }
 }
 
 impl From<v1::Import> for ImportEntry {
     fn from(import: v1::Import) -> ImportEntry {
-        let v1::Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms } = import;
-        ImportEntry { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms }
+        let v1::Import {
+            number,
+            source,
+            started_ms,
+            finished_ms,
+            accepted,
+            duplicate,
+            rejected,
+            undone_ms,
+            declarations,
+            event_types,
+        } = import;
+        let declarations = declarations
+            .into_iter()
+            .map(|v1::SchemaDeclaration { path, before, after }| SchemaDeclaration { path, before, after })
+            .collect();
+        ImportEntry {
+            number,
+            source,
+            started_ms,
+            finished_ms,
+            accepted,
+            duplicate,
+            rejected,
+            undone_ms,
+            declarations,
+            event_types,
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::error::Result;
 use crate::import::catalog_probe;
+use crate::import::registry::ActiveImport;
 use crate::import::report::{ITEMS_NOT_LOOKED_UP, ImportReport};
 use crate::output;
 use docent_backup::schema;
@@ -31,6 +32,7 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
     plan: Option<&ReadingPlan>,
     cluster: &ClusterClient,
     is_dry_run: bool,
+    registry_entry: Option<&ActiveImport<'_>>,
     report: &mut ImportReport,
 ) -> Result<PreviewedSource<S>> {
     let mut source = PreviewedSource::read(source, PREVIEW_EVENTS)?;
@@ -56,13 +58,17 @@ pub async fn preview_events<S: ImportSource<Record = Event>>(
             return Err(error);
         }
     }
+    if let Some(entry) = registry_entry {
+        let event_types: Vec<&str> = source.preview_records().map(|event| event.r#type.as_str()).collect();
+        entry.record_event_types(&event_types).await;
+    }
     for (event_type, values) in values_by_type(source.preview_records()) {
         let note = match fetch_schema(cluster).await {
             Ok(schema) => match check_rating_scale(&schema, &event_type, &values) {
                 RatingScaleAction::Accept => None,
                 RatingScaleAction::Warn(text) => Some(text),
                 RatingScaleAction::Declare(declared) => {
-                    Some(declare_scale(cluster, schema, &event_type, declared, is_dry_run).await)
+                    Some(declare_scale(cluster, schema, &event_type, declared, is_dry_run, registry_entry).await)
                 }
             },
             // A dry run works without a cluster, and a real import will report the failure when it sends.
@@ -129,17 +135,24 @@ pub fn describe_event(event: &Event) -> String {
 /// Adds an inferred rating type to the cluster's schema, and returns a note on the result.
 async fn declare_scale(
     cluster: &ClusterClient,
-    mut schema: Schema,
+    earlier_schema: Schema,
     event_type: &str,
     declared: Box<EventType>,
     is_dry_run: bool,
+    registry_entry: Option<&ActiveImport<'_>>,
 ) -> String {
     if is_dry_run {
         return ScaleDeclaration::Planned.describe(event_type, &declared);
     }
+    let mut schema = earlier_schema.clone();
     schema.types.insert(event_type.to_owned(), (*declared).clone());
     let declaration = match schema::apply(cluster, (&schema).into(), false).await {
-        Ok(change) => ScaleDeclaration::Applied(change.revision),
+        Ok(change) => {
+            if let Some(entry) = registry_entry {
+                entry.record_declarations(&earlier_schema, &schema).await;
+            }
+            ScaleDeclaration::Applied(change.revision)
+        }
         Err(error) => ScaleDeclaration::Failed(error),
     };
     declaration.describe(event_type, &declared)

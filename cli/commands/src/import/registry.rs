@@ -6,12 +6,14 @@ use crate::import::report::ImportReport;
 use crate::output;
 use docent_api::imports::ImportCounts;
 use docent_client::{ClusterClient, GrpcClient};
+use docent_ingest::declarations::{add_declarations, add_event_types};
 use docent_proto::v1;
 use docent_runtime::{Clock, SystemClock};
 use docent_types::Error;
-use docent_types::import::MAX_SOURCE_BYTES;
+use docent_types::import::{ImportEntry, MAX_SOURCE_BYTES};
+use docent_types::schema::Schema;
 use std::collections::BTreeMap;
-use tokio::sync::OnceCell;
+use tokio::sync::{Mutex, OnceCell};
 
 pub use docent_types::import::CONNECTOR_SOURCE_PREFIX;
 
@@ -58,14 +60,16 @@ pub struct ActiveImport<'a> {
     cluster: &'a ClusterClient,
     source: String,
     /// Holds `None` if registration failed. The import continues, because events do not need the coordinators.
-    import: OnceCell<Option<v1::Import>>,
+    number: OnceCell<Option<u32>>,
+    entry: Mutex<ImportEntry>,
 }
 
 impl<'a> ActiveImport<'a> {
     /// Prepares an entry without registering it. `source` describes the command and its files.
     pub fn new(cluster: &'a ClusterClient, source: &str) -> ActiveImport<'a> {
         let source = source[..source.floor_char_boundary(MAX_SOURCE_BYTES)].to_owned();
-        ActiveImport { cluster, source, import: OnceCell::new() }
+        let entry = Mutex::new(ImportEntry { source: source.clone(), ..ImportEntry::default() });
+        ActiveImport { cluster, source, number: OnceCell::new(), entry }
     }
 
     /// Finds the newest earlier import from the same source that has not been undone.
@@ -76,15 +80,41 @@ impl<'a> ActiveImport<'a> {
 
     /// Returns the import's number, registering it on the first call. Returns 0 if registration failed.
     pub async fn number(&self) -> u32 {
-        let registered = self.import.get_or_init(|| self.register()).await;
-        registered.as_ref().map_or(0, |import| import.number)
+        self.number.get_or_init(|| self.register()).await.unwrap_or(0)
     }
 
-    async fn register(&self) -> Option<v1::Import> {
-        let started_ms = SystemClock::default().now_ms();
-        let import = v1::Import { source: self.source.clone(), started_ms, ..v1::Import::default() };
-        match record_import(self.cluster, import).await {
-            Ok(registered) => Some(registered),
+    /// Records that the import has changed the schema from `old` to `new`, so that an undo can restore it.
+    pub async fn record_declarations(&self, old: &Schema, new: &Schema) {
+        self.change_entry(|entry| add_declarations(&mut entry.declarations, old, new)).await;
+        let has_declarations = !self.entry.lock().await.declarations.is_empty();
+        if has_declarations {
+            self.number().await;
+        }
+    }
+
+    /// Records the types of the import's events, so that undoing an earlier import keeps their declarations.
+    pub async fn record_event_types(&self, names: &[&str]) {
+        self.change_entry(|entry| add_event_types(&mut entry.event_types, names.iter().copied())).await;
+    }
+
+    async fn change_entry(&self, change: impl FnOnce(&mut ImportEntry)) {
+        let mut entry = self.entry.lock().await;
+        let earlier = entry.clone();
+        change(&mut entry);
+        if entry.number != 0 && *entry != earlier {
+            // `finish` sends the entry again, and reports a failure.
+            let _ = record_import(self.cluster, entry.clone().into()).await;
+        }
+    }
+
+    async fn register(&self) -> Option<u32> {
+        let mut entry = self.entry.lock().await;
+        entry.started_ms = SystemClock::default().now_ms();
+        match record_import(self.cluster, entry.clone().into()).await {
+            Ok(registered) => {
+                entry.number = registered.number;
+                Some(registered.number)
+            }
             // The first batch fails in the same way, and reports it.
             Err(error) if docent_client::is_tls_misconfigured(&error) => None,
             Err(error) => {
@@ -97,8 +127,8 @@ impl<'a> ActiveImport<'a> {
     /// Records the import's final counts or, if it failed, prints how to undo it. Returns its number if it completed
     /// and any record was accepted.
     pub async fn finish(&self, report: &ImportReport, is_complete: bool) -> Option<u32> {
-        let import = self.import.get().cloned().flatten()?;
-        let number = import.number;
+        let number = self.number.get().copied().flatten()?;
+        let import = v1::Import::from(self.entry.lock().await.clone());
         if !is_complete {
             output::print_note(format!(
                 "this was import {number}; `docent imports undo {number}` removes what was imported"

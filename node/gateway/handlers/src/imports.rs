@@ -4,7 +4,9 @@
 mod catalog_probe;
 mod connector_lines;
 mod order_catalog;
+mod order_uploads;
 mod records;
+mod schema_undo;
 mod undo;
 mod uploads;
 
@@ -56,10 +58,26 @@ impl<'a> ImportHandlers<'a> {
     /// next free number.
     ///
     /// # Errors
-    /// `Invalid`, naming the field; `Unknown` if a new entry may have been created.
+    /// `Invalid`, naming the field; `Unknown` if a new entry may have been created; `PermissionDenied` for new
+    /// declarations, which an undo would write into the schema, unless the caller may change the schema.
     pub fn record_import(self, import: ImportEntry) -> BoxFuture<'a, Result<ImportEntry>> {
+        Box::pin(async move {
+            let is_stored = |stored: &ImportEntry| stored.declarations == import.declarations;
+            let are_declarations_stored = self.gateway.collection().imports.get(&import.number).is_some_and(is_stored);
+            if !import.declarations.is_empty() && !are_declarations_stored {
+                self.gateway.principal().check_roles(Operation::ApplySchema)?;
+            }
+            self.write_entry(import).await
+        })
+    }
+
+    fn write_entry(self, mut import: ImportEntry) -> BoxFuture<'a, Result<ImportEntry>> {
         let work = async move {
             import.validate()?;
+            if !self.gateway.newest_metadata().supports(Feature::ImportDeclarations) {
+                import.declarations.clear();
+                import.event_types.clear();
+            }
             let response = self
                 .gateway
                 .coordinators()

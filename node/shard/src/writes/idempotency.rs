@@ -11,6 +11,7 @@ use bytes::Bytes;
 use docent_types::{Keyspace, Result};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 
 /// The number of log entries after which a key may be evicted. All replicas must use the same value.
 const IDEMPOTENCY_WINDOW_ENTRIES: u64 = 1 << 16;
@@ -35,13 +36,47 @@ pub(crate) fn store_outcome<T: Serialize>(
     idempotency_key: u64,
     outcome: &T,
 ) -> Result<()> {
-    let ring_key = key::write_expiry(keyspace, ring_position % IDEMPOTENCY_WINDOW_ENTRIES);
+    let outcome_key = key::write_outcome(keyspace, idempotency_key);
+    store_in_ring(tx, keyspace, ring_position % IDEMPOTENCY_WINDOW_ENTRIES, outcome_key, outcome)
+}
+
+/// Returns the id of the attempt for each remembered log entry of a client's batch of events.
+pub(crate) fn stored_attempts(tx: &Transaction<'_>, batch_key: u64) -> Result<BTreeMap<u64, u64>> {
+    let stored = tx.get(&attempts_key(batch_key))?;
+    Ok(stored.map(|bytes| decode("attempts of a batch", &bytes)).transpose()?.unwrap_or_default())
+}
+
+/// A client chooses the batch key, so this is a byte longer than the key of any outcome.
+fn attempts_key(batch_key: u64) -> Vec<u8> {
+    let mut record_key = key::write_outcome(Keyspace::Users, batch_key);
+    record_key.push(0);
+    record_key
+}
+
+/// Stores the attempts of a batch, in a second ring behind that of the outcomes.
+pub(crate) fn store_attempts(
+    tx: &mut Transaction<'_>,
+    ring_position: u64,
+    batch_key: u64,
+    attempts: &BTreeMap<u64, u64>,
+) -> Result<()> {
+    let ring_index = IDEMPOTENCY_WINDOW_ENTRIES + ring_position % IDEMPOTENCY_WINDOW_ENTRIES;
+    store_in_ring(tx, Keyspace::Users, ring_index, attempts_key(batch_key), attempts)
+}
+
+fn store_in_ring<T: Serialize>(
+    tx: &mut Transaction<'_>,
+    keyspace: Keyspace,
+    ring_index: u64,
+    record_key: Vec<u8>,
+    value: &T,
+) -> Result<()> {
+    let ring_key = key::write_expiry(keyspace, ring_index);
     if let Some(evicted_key) = tx.get(&ring_key)? {
         tx.delete(evicted_key.to_vec());
     }
-    let outcome_key = key::write_outcome(keyspace, idempotency_key);
-    tx.put(ring_key, Bytes::copy_from_slice(&outcome_key));
-    tx.put(outcome_key, encode(outcome));
+    tx.put(ring_key, Bytes::copy_from_slice(&record_key));
+    tx.put(record_key, encode(value));
     Ok(())
 }
 

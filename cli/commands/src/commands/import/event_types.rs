@@ -62,6 +62,9 @@ pub(super) async fn declare_gorse_types(
             }
         }
         schema::apply(target.cluster, (&wanted).into(), false).await?;
+        if let Some(entry) = target.registry_entry {
+            entry.record_declarations(&current, &wanted).await;
+        }
     }
     let verb = if target.is_dry_run { "would declare" } else { "now declares" };
     report.add_plan_notes(changes.iter().map(|change| format!("the schema {verb} {change}")).collect());

@@ -10,7 +10,7 @@ use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
 use crate::{deleted_items, erasures, output, settings_file};
 use docent_backup::{scenarios, schedules, schema};
-use docent_ingest::entities::{self, EntityReadOptions};
+use docent_ingest::entities::open_export;
 use docent_ingest::events::{EventDefaults, JsonlEventSource};
 use docent_ingest::file::InputFile;
 use docent_ingest::time::{TimestampParser, TimestampUnit};
@@ -68,15 +68,14 @@ pub(super) async fn import(
     }
 
     register_import(target).await?;
-    let read_options = EntityReadOptions::default();
     let target = &ImportTarget { is_export: true, ..*target };
     report.plan_steps(if stores.is_some() { 4 } else { 3 });
-    pipeline::run("users", entities::open_users_jsonl(users, &read_options)?, target, options, report).await?;
-    pipeline::run("items", entities::open_items_jsonl(items, &read_options)?, target, options, report).await?;
+    pipeline::run("users", open_export::<docent_proto::v1::User>(users)?, target, options, report).await?;
+    pipeline::run("items", open_export::<docent_proto::v1::Item>(items)?, target, options, report).await?;
     if let Some(stores) = stores {
         // Only updates can name a store.
         let target = &ImportTarget { is_export: false, replace: true, ..*target };
-        pipeline::run("items", entities::open_items_jsonl(stores, &read_options)?, target, options, report).await?;
+        pipeline::run("items", open_export::<docent_proto::v1::Item>(stores)?, target, options, report).await?;
     }
     // An export writes milliseconds, so the unit must not be guessed.
     let timestamp_parser = TimestampParser { unit: TimestampUnit::Ms, ..TimestampParser::default() };
@@ -173,11 +172,15 @@ async fn import_schema(target: &ImportTarget<'_>, file: &Location, report: &mut 
     };
     let spec = schema::parse(&file.to_path_buf(), &text)?;
     if !target.is_dry_run {
+        let earlier_schema = schema::fetch(target.cluster).await?.into_schema()?;
         let change = schema::apply_without_loss(target.cluster, &file.to_path_buf(), spec.clone()).await?;
         let types = output::pluralize(change.changes.len() as u64, "type");
         report.add_plan_notes(vec![format!("{file}: applied the export's schema, which changed {types}")]);
         if spec.automatic_expiry.is_none() {
             turn_off_automatic_expiry(target, spec, report).await?;
+        }
+        if let Some(entry) = target.registry_entry {
+            entry.record_declarations(&earlier_schema, &schema::fetch(target.cluster).await?.into_schema()?).await;
         }
     }
     Ok(())

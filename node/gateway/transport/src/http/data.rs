@@ -68,9 +68,23 @@ pub(super) async fn post_events(
     StrictJson(body): StrictJson<IngestEventsRequest>,
 ) -> JsonResult<IngestEventsResponse> {
     let mut events: Vec<_> = body.events.into_iter().map(Into::into).collect();
+    let mut ingester = app.gateway.events().with_deferral(body.defer);
+    let has_columns = body.columns.is_some();
+    if let Some(columns) = body.columns {
+        if !events.is_empty() {
+            return Err(docent_types::Error::invalid("columns", "send either events or columns, but not both").into());
+        }
+        // A browser gets no results, and its events must share their log entries.
+        if let Some(key) = columns.batch_key.filter(|_| !app.gateway.principal().is_browser()) {
+            ingester = ingester.with_batch_key(key);
+        }
+        events = columns.into_events()?.map(Into::into).collect();
+    }
     derive_missing_event_ids(&headers, &mut events);
-    let ingester = app.gateway.events().with_deferral(body.defer);
-    let response = ingester.ingest_with_impressions(events, body.impressions, body.replace).await?;
+    let mut response = ingester.ingest_with_impressions(events, body.impressions, body.replace).await?;
+    if has_columns {
+        response.results.iter_mut().for_each(|result| result.log_position = None);
+    }
     Ok(axum::Json(response.into()))
 }
 

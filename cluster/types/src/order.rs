@@ -392,7 +392,7 @@ impl Order {
         let lines = || self.lines.iter().filter(|line| Some(&line.item_id) == refund.item_id.as_ref());
         let paid: f64 = lines().map(|line| line.paid.map(f64::from)).sum::<Option<f64>>()?;
         let share = f64::from(refund.quantity?) / lines().map(|line| f64::from(line.quantity)).sum::<f64>();
-        (share < 1.0).then_some((paid * share) as f32)
+        (0.0..1.0).contains(&share).then_some((paid * share) as f32)
     }
 }
 

@@ -116,8 +116,12 @@ def wait_for(event: threading.Event) -> Fault:
 
 def fail_first_two_events(exchange: Exchange) -> None:
     """The first event is stored without a confirmation, and the shard of the second has no leader."""
-    first, _, *others = exchange.body["events"]
-    status, response = exchange.forward({"events": [first, *others]})
+    if columns := exchange.body.get("columns"):
+        lists = {name: cells[:1] + cells[2:] for name, cells in columns.items() if name != "batch_key"}
+        status, response = exchange.forward({"columns": columns | lists})
+    else:
+        first, _, *others = exchange.body["events"]
+        status, response = exchange.forward({"events": [first, *others]})
     response["results"][:1] = [
         {"outcome": "unknown", "error": {"kind": "unknown", "message": "planned fault"}},
         {"outcome": "rejected", "error": {"kind": "unavailable", "message": "planned fault"}},

@@ -111,7 +111,7 @@ def test_a_request_that_is_not_idempotent_is_never_sent_to_a_node_that_hangs(sta
 def test_a_lost_response_doubles_no_event(start_proxy, docent, user):
     with Client(start_proxy(lose_response).address) as client:
         report = client.send_events([{"user_id": user, "item_id": "a"}] * 2)
-    assert (report.accepted, report.duplicate) == (0, 2)
+    assert (report.accepted, report.duplicate) == (2, 0)
     assert len(list(docent.list_events(user))) == 2
 
 
@@ -119,9 +119,9 @@ def test_only_the_unconfirmed_events_of_a_batch_are_sent_again(start_proxy, doce
     proxy = start_proxy(fail_first_two_events)
     with Client(proxy.address) as client:
         report = client.send_events({"user_id": user, "item_id": item_id} for item_id in "abc")
-    first, second = (request.body["events"] for request in proxy.requests)
-    assert second == first[:2]
-    assert (report.accepted, report.duplicate, report.rejected) == (2, 1, [])
+    first, second = (request.body["columns"] for request in proxy.requests)
+    assert (second["batch_key"], second["event_id"]) == (first["batch_key"], first["event_id"][:2])
+    assert (report.accepted, report.duplicate, report.rejected) == (3, 0, [])
     assert sorted(event["item_id"] for event in docent.list_events(user)) == ["a", "b", "c"]
 
 

@@ -2,6 +2,7 @@
 
 import gzip
 import io
+from datetime import UTC, datetime
 
 import pandas
 import polars
@@ -68,3 +69,21 @@ def test_send_events_does_not_store_a_negative_quantity_as_a_purchase(docent, us
     report = docent.send_events(frame, columns={"item_id": "StockCode", "timestamp": "InvoiceDate"}, type="purchase")
     assert sorted(event["type"] for event in docent.list_events(user)) == ["purchase"] * 3 + ["return"]
     assert any("a return" in warning for warning in report.warnings)
+
+
+def test_a_question_about_orders_stops_the_import_until_it_is_answered(docent, user):
+    line = {"order_id": user, "customer_id": user, "sku": "jug-1", "quantity": 2, "price": 4, "status": "Stage 7"}
+    frame = pandas.DataFrame([line | {"created_at": "2026-03-01T10:00:00Z"}])
+    with pytest.raises(ApiError, match="Stage 7"):
+        docent.import_frame(frame)
+    report = docent.import_frame(frame, statuses={"Stage 7": "sale"})
+    assert [(total["orders"], total["revenue"]) for total in report.orders] == [(1, 8)]
+
+
+def test_an_order_is_replaced_by_its_next_state(docent, user):
+    order = {"order_id": user, "user_id": user, "timestamp": datetime.now(UTC)}
+    outcomes = [docent.send_order(order | {"lines": [{"item_id": "jug-1", "paid": paid}]}) for paid in (9, 9, 7)]
+    assert outcomes == ["added", "unchanged", "changed"]
+    assert [line["amount"] for line in docent.get_order(user, user)["lines"]] == [7]
+    with pytest.raises(ApiError, match="item_id"):
+        docent.send_order(order | {"lines": [{"item_id": ""}]})

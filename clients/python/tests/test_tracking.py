@@ -41,16 +41,15 @@ def test_events_of_many_threads_are_sent_in_full_batches(start_proxy, docent, us
     assert sorted(event["value"] for event in docent.list_events(user)) == list(range(1_200))
 
 
-@pytest.mark.parametrize("is_old_node", [False, True])
-def test_impressions_are_packed_and_stored_once_through_any_node(start_proxy, docent, user, is_old_node):
+def test_impressions_are_packed_and_stored_once(start_proxy, docent, user):
     list_id = docent.recommend(user).recommendation_id
-    proxy = start_proxy(refuse(400, "invalid", field="impressions") if is_old_node else lose_response)
+    proxy = start_proxy(lose_response)
     with Client(proxy.address, batching=WITHOUT_TIMER) as client:
         client.track_impressions(user, list_id, ["a", "b"], positions=[2, 5])
         client.track(user, "c")
     first, second = [request.body for request in proxy.requests]
     assert [entry["item_ids"] for entry in first["impressions"]] == [["a", "b"]]
-    assert ("impressions" not in second) if is_old_node else (second == first)
+    assert second == first
     stored = sorted((event["item_id"], event["type"], event.get("position")) for event in docent.list_events(user))
     assert stored == [("a", "impression", 2), ("b", "impression", 5), ("c", "view", None)]
 

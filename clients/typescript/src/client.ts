@@ -11,6 +11,7 @@ import { EventsResource } from "./resources/events.js";
 import { ExperimentsResource } from "./resources/experiments.js";
 import { ImportsResource } from "./resources/imports.js";
 import { ListCaller } from "./resources/lists.js";
+import { OrdersResource } from "./resources/orders.js";
 import { ScenariosResource } from "./resources/scenarios.js";
 import {
   JobsResource,
@@ -97,6 +98,7 @@ export class DocentClient {
   readonly jobs: JobsResource;
   readonly keys: KeysResource;
   readonly models: ModelsResource;
+  readonly orders: OrdersResource;
   readonly scenarios: ScenariosResource;
   readonly schedules: SchedulesResource;
   readonly schema: SchemaResource;
@@ -141,6 +143,7 @@ export class DocentClient {
     this.jobs = new JobsResource(routes);
     this.keys = new KeysResource(routes);
     this.models = new ModelsResource(routes);
+    this.orders = new OrdersResource(routes);
     this.scenarios = new ScenariosResource(routes);
     this.schedules = new SchedulesResource(routes);
     this.schema = new SchemaResource(routes);

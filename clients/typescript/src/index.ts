@@ -15,6 +15,7 @@ export type { QueueCounts } from "./events/queue.js";
 export type { EventInput, SendOptions } from "./events/sender.js";
 export type * from "./generated/openapi.js";
 export type { AudienceOptions } from "./resources/audience.js";
+export type { OrderInput } from "./resources/orders.js";
 export type { ScenarioEditOptions } from "./resources/scenarios.js";
 export type { RollbackOptions, WaitOptions } from "./resources/training.js";
 export type { QueryOf, RequestParts, ResponseOf, Schemas } from "./routes.js";

@@ -59,6 +59,17 @@ describe("with a real node", () => {
     assert.ok(committed === expected, "the generated types are stale; run `make typescript-types`");
   });
 
+  it("an order is replaced by its next state, and an invalid one throws", async () => {
+    const order = { order_id: "7", user_id: "olga", timestamp: new Date(), lines: [{ item_id: "card", paid: 9 }] };
+    const edited = { ...order, lines: [{ item_id: "card", paid: 7 }] };
+    assert.equal(await client.orders.send(order), "added");
+    assert.equal(await client.orders.send(edited), "changed");
+    assert.equal((await client.orders.get("olga", "7")).lines[0].amount, 7);
+    await assert.rejects(client.orders.send({ ...order, lines: [{ item_id: "" }] }), { kind: "invalid" });
+    await assert.rejects(client.orders.send({ ...order, lines: [{ item_id: "card", paid: NaN }] }), TypeError);
+    await client.users.erase("olga");
+  });
+
   it("a trained model serves every kind of list", async () => {
     await client.events.send(shopEvents());
     const model = await client.train({}, { timeoutMs: TIMEOUT_MS });

@@ -54,9 +54,9 @@ describe("tracked impressions", { concurrency: true }, () => {
     assert.deepEqual(itemsOf(third.events), ["a", "b"]);
   });
 
-  it("reach a node of 0.2.0 as events", async (context) => {
+  it("are repeated as events after a refusal, so that the next error names the invalid one", async (context) => {
     const script = (request, response) =>
-      request.body.impressions ? failWith(response, 400, "invalid", { field: "impressions" }) : acceptAll(request);
+      request.body.impressions ? failWith(response, 400, "invalid", { field: "impressions[0]" }) : acceptAll(request);
     const [, second] = await deliver(context, [impression("a", 1), view("v")], script);
     assert.deepEqual(itemsOf(second.events), ["a", "v"]);
   });

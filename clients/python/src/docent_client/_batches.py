@@ -114,14 +114,17 @@ class Batch:
     def _build_request(self, part: list[int]) -> ApiRequest:
         """Encodes a part. Records that cannot be sent together cause the error that a node would give."""
         route = self._route
-        records = [self._records[offset] for offset in part]
         try:
-            body = msgspec.json.encode({route.list_field: records, **route.other_fields})
+            body = msgspec.json.encode({**self._select_records(part), **route.other_fields})
         except UnicodeEncodeError:
             raise ApiError("the record has text that is not valid Unicode", kind="invalid", status=400) from None
         if len(body) > _MAX_BODY_BYTES:
             raise ApiError(f"the record has more than {_MAX_BODY_BYTES:,} bytes", kind="invalid", status=413)
         return ApiRequest(route.method, route.path, body, is_balanced=route.list_field == "events")
+
+    def _select_records(self, part: list[int]) -> dict[str, Any]:
+        """Returns the field of the body that has the records of a part."""
+        return {self._route.list_field: [self._records[offset] for offset in part]}
 
     def _isolate_invalid_record(self, error: ApiError) -> None:
         """Rejects the record that has failed the next part, if it is known, and splits the rest of the part in two.

@@ -139,6 +139,8 @@ class Client:
     delete_event = _blocking(Operations.delete_event)
     delete_events = _blocking(Operations.delete_events)
 
+    send_order = _blocking(Operations.send_order)
+    get_order = _blocking(Operations.get_order)
     import_file = _blocking(Operations.import_file)
     import_frame = _blocking(Operations.import_frame)
 

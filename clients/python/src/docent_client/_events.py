@@ -17,9 +17,10 @@ from typing import Any
 import msgspec
 from blake3 import blake3
 
-from ._batches import Batch, BatchRoute
+from ._batches import Batch, BatchResponse, BatchRoute
 from ._errors import ApiError
 from ._frames import FrameReader, collect_columns
+from ._transport import Deadline, Transport
 from ._values import to_event_value, to_id, to_json_object, to_milliseconds, to_position, to_text, without_none
 
 # The most events that a node accepts in one request.
@@ -145,6 +146,45 @@ class _EventColumns:
         return [offset for offset, cell in enumerate(cells) if cell is None and offset not in self.errors]
 
 
+class _ColumnBatch(Batch):
+    """Sends events as columns, under a key by which the cluster tells their retry from a duplicate."""
+
+    def __init__(self, route: BatchRoute, columns: _EventColumns, rows: Sequence[int]) -> None:
+        super().__init__(route, range(columns.row_count), rows, columns.errors)
+        self._columns = {name: cells for name, cells in columns.fields.items() if cells.count(None) < len(cells)}
+        self._key = 0
+        self._keyed_offsets: set[int] = set()
+        self._has_invalid_record = False
+
+    async def _send(self, part: list[int], transport: Transport, deadline: Deadline) -> BatchResponse:
+        if not self._has_invalid_record:
+            try:
+                return await super()._send(part, transport, deadline)
+            except ApiError as error:
+                if error.status != 400:
+                    raise
+                # As a list of events, the next error names the one record that is at fault.
+                self._has_invalid_record = True
+        return await super()._send(part, transport, deadline)
+
+    def _select_records(self, part: list[int]) -> dict[str, Any]:
+        columns = self._columns
+        if len(part) < len(self._records):
+            columns = {name: [cells[offset] for offset in part] for name, cells in columns.items()}
+        if not self._has_invalid_record:
+            # Two parts of a batch may have the same event, and must not be taken for each other's retries.
+            if not self._keyed_offsets.issuperset(part):
+                self._key = secrets.randbits(63)
+                self._keyed_offsets = set(part)
+            return {"columns": {"batch_key": self._key, **columns}}
+        rows = zip(*columns.values(), strict=True)
+        return {"events": [_WireEvent(**dict(zip(columns, row, strict=True))) for row in rows]}
+
+    def _isolate_invalid_record(self, error: ApiError) -> None:
+        self._keyed_offsets.clear()
+        super()._isolate_invalid_record(error)
+
+
 @dataclass(frozen=True)
 class EventBatcher:
     """Splits the events of one call into batches.
@@ -260,8 +300,7 @@ class EventBatcher:
         # This comes after the ids, which must not depend on the time of the call.
         for offset in columns.missing_offsets("timestamp"):
             fields["timestamp"][offset] = self.now_ms
-        events = list(map(_WireEvent, *(fields[name] for name in _WireEvent.__struct_fields__)))
-        return Batch(self.route, events, rows, columns.errors)
+        return _ColumnBatch(self.route, columns, rows)
 
 
 def _read_dictionaries(events: list[Mapping[str, Any]]) -> _EventColumns:

@@ -139,6 +139,8 @@ class Uploader:
                 message = f"stopped after {len(report.rejected):,} invalid rows; row {last.row}: {last.error}"
                 raise ApiError(message, kind="invalid", field=last.error.field)
 
+        if orders := progress.get("orders"):
+            report.orders = orders["sums"]
         counts = progress["counts"]
         report.accepted = counts["accepted"]
         report.duplicate = counts["duplicate"]

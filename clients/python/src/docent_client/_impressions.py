@@ -1,7 +1,4 @@
-"""Packs the tracked impressions of each list into one entry of a request's `impressions`, which is cheaper to store.
-
-They wait in the queue as ordinary events, so that they can be sent as such to a node that does not know that field.
-"""
+"""Packs the tracked impressions of each list into one entry of a request's `impressions`, the cheaper form to store."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -38,7 +35,7 @@ class TrackedBatch(Batch):
             except ApiError as error:
                 if error.status not in (400, 413):
                     raise
-                # A node of 0.2.0 takes only events. If a record is at fault instead, the next error names it.
+                # As ordinary events, the next error names the one record that is at fault.
                 self._impressions.clear()
         return await super()._send(part, transport, deadline)
 

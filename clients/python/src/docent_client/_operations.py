@@ -18,7 +18,15 @@ import msgspec
 from . import types
 from ._batches import Batch, events_route
 from ._entities import ITEM_UPDATES, ITEMS, USERS, EntityFormat, batch_entities
-from ._errors import ApiError, DocentError, NotFoundError, QueueFullError, TrainingError
+from ._errors import (
+    ApiError,
+    DocentError,
+    NotFoundError,
+    QueueFullError,
+    TrainingError,
+    UnavailableError,
+    error_from_detail,
+)
 from ._event_queue import BatchingOptions, EventQueue
 from ._events import DEFAULT_TYPE, EventBatcher, encode_tracked_event
 from ._examples import RankerExamples
@@ -35,7 +43,7 @@ from ._reports import ImportReport, SendReport
 from ._results import ResultsOptions, ResultsReport, to_results_parameters
 from ._settings import resolve_settings
 from ._training import Evaluation, Job, Model
-from ._transport import DEFAULT_ATTEMPT_TIMEOUT_S, ApiRequest, ApiResponse, Deadline, Transport
+from ._transport import DEFAULT_ATTEMPT_TIMEOUT_S, ApiRequest, ApiResponse, Backoff, Deadline, Transport
 from ._values import Id, Time, merge_patch, quote_id, to_id, to_json, without_none
 from ._vectors import FactorModel, Keyspace, Vectors, VectorSource
 
@@ -362,6 +370,38 @@ class Operations(ABC):
         await self._send_tracked_events_first()
         await self._call("DELETE", f"/v1/users/{quote_id(user_id)}/events", params={"item_id": to_id(item_id)})
 
+    # Orders
+
+    async def send_order(self, order: Mapping[str, Any]) -> str:
+        """Stores an order as it is now, and returns its outcome, such as `added`, `changed` or `unchanged`.
+
+        Send it again whenever it changes. It counts once, also if a file or a tracking call has it too.
+
+        Args:
+            order: The fields of `types.Order`. Times may be of the type `datetime`.
+
+        Raises:
+            ApiError: The order is rejected, and nothing of it is stored.
+        """
+        deadline = self._start_call()
+        backoff = Backoff(self._io, deadline)
+        request = ApiRequest("POST", "/v1/orders", msgspec.json.encode({"orders": [to_json(order)]}))
+        while True:
+            result: types.OrderResult = (await self._transport.send(request, deadline)).json()["results"][0]
+            if not (detail := result.get("error")):
+                return result["outcome"]
+            error = error_from_detail(detail)
+            if not (error.is_transient or result["outcome"] == "unknown"):
+                raise error
+            if not await backoff.wait(error.retry_after or 0.0):
+                message = f"the order was not confirmed before the timeout: {error.message}"
+                raise UnavailableError(message, kind="unknown")
+
+    async def get_order(self, user_id: Id, order_id: Id) -> types.StoredOrder:
+        """Returns the lines and refunds of an order. A guest's order is that of the user `session:ORDER_ID`."""
+        order: types.StoredOrder = await self._call("GET", f"/v1/users/{quote_id(user_id)}/orders/{quote_id(order_id)}")
+        return order
+
     # Imports
 
     async def import_file(
@@ -374,12 +414,14 @@ class Operations(ABC):
         """Imports events, orders, items, stock or users as `docent import` does. Repeating it adds nothing twice.
 
         Args:
-            path: CSV, JSON Lines or a shop's export, which may be compressed; or Parquet, which needs polars.
+            path: CSV, JSON Lines or a shop's export, which may be compressed; a workbook or a ZIP archive, with `part`
+                if it has several tables; or Parquet, which needs polars.
             timeout: The seconds for which each chunk is retried.
             options: What should not be detected, such as `kind="events"` or `map={"user_id": "buyer"}`.
 
         Raises:
-            ApiError: It is unclear what the file holds, or more than 100,000 of its rows are invalid.
+            ApiError: It is unclear what the file holds, or more than 100,000 of its rows are invalid. A question about
+                orders is answered with the option `statuses`, `amounts` or `time_zone`.
         """
         self._check_open()
         with open(path, "rb") as file, TemporaryFile() as scratch:

@@ -3,6 +3,7 @@
 from collections import Counter
 from dataclasses import dataclass, field
 
+from . import types
 from ._errors import ApiError
 
 _MAX_PRINTED_REJECTIONS = 10
@@ -82,11 +83,13 @@ class ImportReport(SendReport):
         content: What the rows were read as: `events`, `orders`, `items`, `stock` or `users`.
         number: The number for `docent imports undo`. An import of users has none.
         notes: Which column became which field, and what else was inferred.
+        orders: For orders, their number and revenue for each status and currency.
     """
 
     content: str | None = None
     number: int | None = None
     notes: list[str] = field(default_factory=list)
+    orders: list[types.OrderSum] = field(default_factory=list)
 
     def __repr__(self) -> str:
         return "\n".join([f"{self.content}: {super().__repr__()}", *self.notes])

@@ -311,11 +311,7 @@ export class EventQueue {
   #sendWithKeepalive(): void {
     // If not all events fit, the newest matter most: the last one is often the click that leaves the page.
     const newestFirst = [...this.#entries].filter((entry) => !entry.isInKeepalive).reverse();
-    // A node of 0.2.0 refuses a request with packed impressions. Only those that were sent so stay packed, and apart.
-    newestFirst.forEach((entry) => (entry.shouldPack &&= entry.firstSentMs !== undefined));
-    const plain = newestFirst.filter((entry) => !entry.shouldPack);
-    const packed = newestFirst.filter((entry) => entry.shouldPack);
-    const batches = [plain, packed].flatMap((entries) => [...this.#splitIntoBatches(entries, MAX_KEEPALIVE_BYTES / 2)]);
+    const batches = [...this.#splitIntoBatches(newestFirst, MAX_KEEPALIVE_BYTES / 2)];
     const doTwoCopiesFit = this.#keepaliveBytes + 2 * totalBytes(newestFirst) <= MAX_KEEPALIVE_BYTES;
     const copyCount = doTwoCopiesFit && this.#nodeCount > 1 ? 2 : 1;
     for (const batch of batches) {

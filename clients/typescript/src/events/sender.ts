@@ -86,21 +86,23 @@ export class EventSender {
     const policy = { isIdempotent: true, shouldOutlivePage: options.shouldOutlivePage ?? false };
     const warnings: api.EventWarning[] = [];
     let pending = batch;
-    let shouldDefer = options.shouldDefer ?? false;
     for (;;) {
       const { body: records, groups } = packRequest(pending);
-      const body = { ...records, ...(options.replace && { replace: true }), ...(shouldDefer && { defer: true }) };
+      const body = {
+        ...records,
+        ...(options.replace && { replace: true }),
+        ...(options.shouldDefer && { defer: true }),
+      };
       let response: api.IngestEventsResponse;
       try {
         response = await this.#routes.json("post", "/v1/events", { body }, budget, policy);
       } catch (error) {
         const isRefused = error instanceof ApiError && [400, 403].includes(error.status);
-        if (!isRefused || !(body.impressions || body.defer)) {
+        if (!isRefused || !body.impressions) {
           throw error;
         }
-        // A node of 0.2.0 knows neither field. If an event is at fault instead, the next error has its index.
+        // As ordinary events, the next error has the index of the one that is at fault.
         pending.forEach((entry) => (entry.shouldPack = false));
-        shouldDefer = false;
         continue;
       }
       const resultCount = response?.results?.length;

@@ -1061,6 +1061,26 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/orders": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Send orders
+     * @description Send an order again whenever it changes. Each order has its own result, and an invalid line rejects its whole order. It is safe to repeat a request.
+     */
+    post: operations["post_orders"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/overview": {
     parameters: {
       query?: never;
@@ -1803,6 +1823,26 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/users/{id}/orders/{order_id}": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /**
+     * Read an order
+     * @description A guest's order is that of the user `session:ORDER_ID`.
+     */
+    get: operations["get_order"];
+    put?: never;
+    post?: never;
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/users/{id}/recommendations": {
     parameters: {
       query?: never;
@@ -1962,9 +2002,24 @@ export interface components {
        */
       weight?: number | null;
     };
+    /** @description An arm's revenue in one currency. */
+    ArmRevenue: {
+      /** @description It is null for the purchases that state none. */
+      currency?: string | null;
+      /**
+       * Format: double
+       * @description The value of the purchases of clicked items, less refunds.
+       */
+      revenue: number;
+      /**
+       * Format: double
+       * @description The value of all purchases since the enrollment, less refunds.
+       */
+      total_revenue: number;
+    };
     /** @description A new value, or `null` to remove the attribute. */
     AttributeChange: string | number | boolean | string[] | number[] | null;
-    /** @description A string, a number, true or false, or a list of strings or of numbers. It is stored as text (`9.5`, `true`, `red|blue`, `52.5,13.4`) of at most 2048 bytes, 38400 for an item's list of numbers, or 32768 for a user's list of strings. Responses give an attribute in the type that the schema declares. They give the stored text for a context, an undeclared attribute, a value that does not match its type, and an integer that has leading zeros or exceeds 64 bits. */
+    /** @description A string, a number, true or false, or a list of strings or of numbers. It is stored as text (`9.5`, `true`, `red|blue`, `52.5,13.4`) of at most 131072 bytes, or 2048 in a context. Responses give an attribute in the type that the schema declares. They give the stored text for a context, an undeclared attribute, a value that does not match its type, and an integer that has leading zeros or exceeds 64 bits. */
     AttributeValue: string | number | boolean | string[] | number[];
     /** @description An event that followed a recommendation. */
     AttributedEvent: {
@@ -2170,6 +2225,67 @@ export interface components {
       /** @description Id of the user. A visitor may have only a `session_id`, and is then the user `session:ID`. */
       user_id?: components["schemas"]["BatchId"];
     };
+    /** @description `Order` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchOrder: {
+      /** @description Currency of the amounts, such as `EUR`. */
+      currency?: string | null;
+      /** @description The products. */
+      lines?: components["schemas"]["BatchOrderLine"][];
+      /** @description Number of the order, as your files and tracking calls have it. */
+      order_id: components["schemas"]["BatchId"];
+      /** @description Update the lines and refunds that are named, and keep the others. Default: false. */
+      partial?: boolean;
+      /** @description Money that was paid back. */
+      refunds?: components["schemas"]["BatchOrderRefund"][];
+      status?: null | components["schemas"]["OrderStatus"];
+      store?: null | components["schemas"]["BatchId"];
+      timestamp?: null | components["schemas"]["Timestamp"];
+      updated_at?: null | components["schemas"]["Timestamp"];
+      user_id?: null | components["schemas"]["BatchId"];
+      visitor_id?: null | components["schemas"]["BatchId"];
+    };
+    /** @description `OrderLine` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchOrderLine: {
+      /** @description Context of the purchase, as in an event. */
+      context?: {
+        [key: string]: components["schemas"]["AttributeValue"];
+      };
+      /** @description True for a gift or the part of a kit, which says nothing about taste. Default: false. */
+      is_unchosen?: boolean;
+      /** @description Id of the item. */
+      item_id: components["schemas"]["BatchId"];
+      line_id?: null | components["schemas"]["BatchId"];
+      /**
+       * Format: float
+       * @description What was paid for all units, after discounts.
+       */
+      paid?: number | null;
+      /**
+       * Format: int64
+       * @description Position of the item in that response, counted from 1.
+       */
+      position?: number | null;
+      /**
+       * Format: float
+       * @description Number of units. Default: 1.
+       */
+      quantity?: number | null;
+      /** @description The `recommendation_id` of the response that recommended the item. */
+      recommendation_id?: string | null;
+      status?: null | components["schemas"]["OrderStatus"];
+    };
+    /** @description `OrderRefund` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchOrderRefund: {
+      /**
+       * Format: float
+       * @description Default: all that was paid for the item or the order.
+       */
+      amount?: number | null;
+      item_id?: null | components["schemas"]["BatchId"];
+      /** @description Id of the refund within its order. Sending it again corrects the refund. */
+      refund_id: components["schemas"]["BatchId"];
+      timestamp?: null | components["schemas"]["Timestamp"];
+    };
     /** @description `Pin` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
     BatchPin: {
       /** @description Id of the item. */
@@ -2208,7 +2324,7 @@ export interface components {
       backfill?: boolean | null;
       /** @description Factors for the odds that some items are chosen; at most 6. */
       boost?: components["schemas"]["BatchBoost"][] | null;
-      /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. Must be an expression of at most 4096 bytes. */
+      /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. Must be an expression of at most 131072 bytes. */
       boost_formula?: string | null;
       /**
        * @description A search engine's score for each of the `candidates`, on any scale where higher is better.
@@ -2254,7 +2370,7 @@ export interface components {
       exploration?: number | null;
       /** @description Adds the ranker's `features` to each of the first 100 items. It needs the role for personal data. */
       features?: boolean;
-      /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 4096 bytes. */
+      /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 131072 bytes. */
       filter?: string | null;
       /** @description Further filters, each of which can have dates and a condition; at most 4. */
       filters?: components["schemas"]["BatchFilterRule"][] | null;
@@ -2693,12 +2809,19 @@ export interface components {
        */
       automatic_expiry?: boolean | null;
       /**
+       * @description Whether an event of the type `checkout` is a sale. Unless it is set, it becomes false once other purchases
+       *     arrive as well. A change that leaves it out keeps it as it is.
+       */
+      checkout_is_sale?: boolean | null;
+      /**
        * @description How the collector stores the tracked events of Segment's and RudderStack's SDKs, by their names, such as
        *     `Video Played`. These mappings take precedence over the built-in ones of e-commerce events.
        */
       collector?: {
         [key: string]: components["schemas"]["CollectorMapping"];
       };
+      /** @description The currency in which revenue is reported, such as `EUR`. Amounts that state none are taken to be in it. */
+      currency?: string | null;
       /**
        * @description Whether a collection without a schedule trains again a day after its last job, if it has new events.
        *     Default: true.
@@ -2712,6 +2835,13 @@ export interface components {
       default_keep_days?: number | null;
       /** @description Returns the effect of the change without applying it. Default: false. */
       dry_run?: boolean;
+      /**
+       * @description What one unit of each other currency is worth in `currency`, by its code. The rates apply to all past sales.
+       *     Revenue in a currency without a rate is reported separately.
+       */
+      exchange_rates?: {
+        [key: string]: number;
+      };
       /** @description Features for the ranker, by name; at most 8. They take effect with the next training. */
       features?: {
         [key: string]: components["schemas"]["DeclaredFeature"];
@@ -2734,6 +2864,17 @@ export interface components {
         [key: string]: string;
       };
       /**
+       * @description What columns of order lines hold: `price`, `line_total`, `line_paid`, `line_discount`, `discount_percent`,
+       *     `order_discount`, `order_paid`, `order_total`, `shipping`, `tax`, `refund` or `ignore`; at most 200.
+       */
+      order_amounts?: {
+        [key: string]: string;
+      };
+      /** @description What the shop's statuses of orders mean: `sale`, `unpaid`, `cancelled` or `returned`; at most 200. */
+      order_statuses?: {
+        [key: string]: string;
+      };
+      /**
        * @description The item attribute whose value makes items, such as sizes and colours, the variants of one product. Lists then
        *     show one variant of each product, hide whole products, and learn from all variants together.
        */
@@ -2750,6 +2891,11 @@ export interface components {
        *     parts that the user has not reached.
        */
       series?: string[] | null;
+      /**
+       * @description The zone of the times in orders that state none, such as `Europe/Berlin`. A change with neither this nor a
+       *     `revision` keeps it.
+       */
+      time_zone?: string | null;
       /** @description Event types by name, at most 200. */
       types: {
         [key: string]: components["schemas"]["EventType"];
@@ -3046,6 +3192,21 @@ export interface components {
        */
       secret: string;
     };
+    /** @description A row's revenue in one currency. */
+    CurrencyRevenue: {
+      /** @description It is null for the purchases that state none. */
+      currency?: string | null;
+      /**
+       * Format: double
+       * @description The value of the credited purchases in this currency, net of refunds.
+       */
+      revenue: number;
+      /**
+       * Format: double
+       * @description The value of all the shop's orders in this currency, net of refunds.
+       */
+      shop_revenue: number;
+    };
     /** @description The amount of stored data. It follows writes within seconds, and more slowly during a large import. */
     DataCounts: {
       /**
@@ -3316,7 +3477,42 @@ export interface components {
        */
       value?: number | null;
     };
-    /** @description An id: a string of 1 to 64 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
+    /**
+     * @description Up to 10,000 events, with a list for each field of `Event`. A list is empty, or has an entry for each item id. The
+     *     results have no `log_position`.
+     */
+    EventColumns: {
+      /**
+       * Format: int64
+       * @description A random number that is the same in all retries of this batch, on any node. A prompt retry then reports the
+       *     events that an earlier attempt has stored as `accepted`, and not as `duplicate`.
+       * @default null
+       */
+      batch_key?: number | null;
+      /** @default [] */
+      context?: ({
+        [key: string]: components["schemas"]["AttributeValue"];
+      } | null)[];
+      /** @default [] */
+      event_id?: (string | null)[];
+      /** @default [] */
+      item_id?: string[];
+      /** @default [] */
+      position?: (number | null)[];
+      /** @default [] */
+      recommendation_id?: (string | null)[];
+      /** @default [] */
+      session_id?: (string | null)[];
+      /** @default [] */
+      timestamp?: (null | components["schemas"]["Timestamp"])[];
+      /** @default [] */
+      type?: (string | null)[];
+      /** @default [] */
+      user_id?: (string | null)[];
+      /** @default [] */
+      value?: (number | null)[];
+    };
+    /** @description An id: a string of 1 to 256 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
     EventId: string | number;
     /** @description Result of one event. */
     EventResult: {
@@ -3352,6 +3548,8 @@ export interface components {
       measure?: ("amount" | "share") | null;
       /** @description Minimum and maximum value. Default: unbounded */
       scale?: number[] | null;
+      /** @description negative types: the positive types that a removal undoes. Default: the names tell */
+      undoes?: string[];
       /**
        * Format: double
        * @description Weight in training, above 0. Default: 1
@@ -3430,6 +3628,8 @@ export interface components {
        * @description The figures include every event that was acknowledged before this time. Null if nothing was counted yet.
        */
       counted_at_ms?: number | null;
+      /** @description The currency of the revenue. It is null if the sales state none, or if it is not comparable. */
+      currency?: string | null;
       /** @description Why the experiment ended. */
       end_reason?: string | null;
       /**
@@ -3442,6 +3642,11 @@ export interface components {
       history: components["schemas"]["ExperimentHistoryPoint"][];
       /** @description True if the figures were counted after the end. They never change again. */
       is_final: boolean;
+      /**
+       * @description False if the sales have several currencies that the schema's exchange rates do not convert. Revenue then decides
+       *     nothing, and is 0 everywhere but in the arms' `by_currency`.
+       */
+      is_revenue_comparable: boolean;
       metric: components["schemas"]["ExperimentMetric"];
       /** @description Name of the experiment. */
       name: string;
@@ -3468,6 +3673,8 @@ export interface components {
     };
     /** @description An arm with its results. */
     ExperimentArm: {
+      /** @description The totals of revenue as they were paid. It is empty if all sales have the experiment's `currency`. */
+      by_currency?: components["schemas"]["ArmRevenue"][];
       clicks: components["schemas"]["ArmMetric"];
       /** @description Changes with everything that a roll-out of the arm would copy, activate or replace. Send it as `if_fingerprint`. */
       fingerprint?: string;
@@ -3969,6 +4176,11 @@ export interface components {
       kind?: null | components["schemas"]["ImportKind"];
       /** @description Defaults and inferences that the import would use. */
       notes: string[];
+      orders?: null | components["schemas"]["OrderSummary"];
+      /** @description The one of `parts` that is shown. Default: the first. */
+      part?: string | null;
+      /** @description The sheets of a workbook or the files of a zip archive, if it has several. */
+      parts?: string[];
       /** @description Why the file cannot be imported with these options. */
       problem?: string | null;
       /** @description The first 20 rejected rows. */
@@ -4044,6 +4256,7 @@ export interface components {
      *     }
      */
     IngestEventsRequest: {
+      columns?: null | components["schemas"]["EventColumns"];
       /**
        * @description Whether the write may wait up to a second to share its cost with others. The response still comes only when the
        *     events are durable. Default: false.
@@ -4081,6 +4294,59 @@ export interface components {
       warnings: components["schemas"]["EventWarning"][];
     };
     /**
+     * @description Body of `POST /v1/orders`.
+     * @example {
+     *       "orders": [
+     *         {
+     *           "currency": "EUR",
+     *           "lines": [
+     *             {
+     *               "item_id": "i7",
+     *               "paid": 36,
+     *               "quantity": 2
+     *             },
+     *             {
+     *               "item_id": "i9",
+     *               "paid": 9
+     *             }
+     *           ],
+     *           "order_id": "1042",
+     *           "refunds": [
+     *             {
+     *               "item_id": "i9",
+     *               "refund_id": "r1"
+     *             }
+     *           ],
+     *           "timestamp": "2026-03-01T12:00:00Z",
+     *           "user_id": "ann"
+     *         }
+     *       ]
+     *     }
+     */
+    IngestOrdersRequest: {
+      /** @description Store nothing, and only say what would happen. Default: false. */
+      dry_run?: boolean;
+      /** @description Orders, at most 10,000. So many lines and refunds they may have in all. */
+      orders: components["schemas"]["BatchOrder"][];
+    };
+    /**
+     * @description Results of a batch of orders.
+     * @example {
+     *       "results": [
+     *         {
+     *           "outcome": "added"
+     *         }
+     *       ],
+     *       "warnings": []
+     *     }
+     */
+    IngestOrdersResponse: {
+      /** @description Results in the order of the request. */
+      results: components["schemas"]["OrderResult"][];
+      /** @description Warnings about orders that were stored. */
+      warnings: components["schemas"]["EventWarning"][];
+    };
+    /**
      * @description Outcome of an event. `accepted`: stored on a majority of replicas. `duplicate`: already stored. `not_collected`: the
      *     user has opted out of collection. `erased`: it predates the user's erasure. `expired`: not stored, because it is
      *     older than its type's retention period. `rejected`: not stored; see `error`. `unknown`: it may have been stored;
@@ -4105,14 +4371,14 @@ export interface components {
      *     }
      */
     Item: {
-      /** @description Attributes, such as the price: at most 64 names of 1 to 64 bytes. */
+      /** @description Attributes, such as the price: at most 1,000 names of 1 to 64 bytes. */
       attributes?: {
         [key: string]: components["schemas"]["AttributeValue"];
       };
       available_from?: null | components["schemas"]["TextTimestamp"];
       /** @description Categories, at most 64 of 1 to 256 bytes. */
       categories?: string[];
-      /** @description Description, at most 16,384 bytes. */
+      /** @description Description, at most 262,144 bytes. */
       description?: string | null;
       /**
        * Format: int64
@@ -4773,6 +5039,128 @@ export interface components {
     NodeState: "active" | "draining" | "removed";
     /** @description An OpenAPI 3.1 document. */
     OpenApi: Record<string, never>;
+    /** @description An order as it is now. It replaces what was sent or imported under its number before. */
+    Order: {
+      /** @description Currency of the amounts, such as `EUR`. */
+      currency?: string | null;
+      /** @description The products. */
+      lines?: components["schemas"]["OrderLine"][];
+      /** @description Number of the order, as your files and tracking calls have it. */
+      order_id: components["schemas"]["Id"];
+      /** @description Update the lines and refunds that are named, and keep the others. Default: false. */
+      partial?: boolean;
+      /** @description Money that was paid back. */
+      refunds?: components["schemas"]["OrderRefund"][];
+      status?: null | components["schemas"]["OrderStatus"];
+      store?: null | components["schemas"]["Id"];
+      timestamp?: null | components["schemas"]["Timestamp"];
+      updated_at?: null | components["schemas"]["Timestamp"];
+      user_id?: null | components["schemas"]["Id"];
+      visitor_id?: null | components["schemas"]["Id"];
+    };
+    /** @description A product of an order. */
+    OrderLine: {
+      /** @description Context of the purchase, as in an event. */
+      context?: {
+        [key: string]: components["schemas"]["AttributeValue"];
+      };
+      /** @description True for a gift or the part of a kit, which says nothing about taste. Default: false. */
+      is_unchosen?: boolean;
+      /** @description Id of the item. */
+      item_id: components["schemas"]["Id"];
+      line_id?: null | components["schemas"]["Id"];
+      /**
+       * Format: float
+       * @description What was paid for all units, after discounts.
+       */
+      paid?: number | null;
+      /**
+       * Format: int32
+       * @description Position of the item in that response, counted from 1.
+       */
+      position?: number | null;
+      /**
+       * Format: float
+       * @description Number of units. Default: 1.
+       */
+      quantity?: number | null;
+      /** @description The `recommendation_id` of the response that recommended the item. */
+      recommendation_id?: string | null;
+      status?: null | components["schemas"]["OrderStatus"];
+    };
+    /** @description Something that Docent does not guess. */
+    OrderQuestion: {
+      /** @description The possible answers. There are none for a time zone. */
+      choices: string[];
+      kind: components["schemas"]["OrderQuestionKind"];
+      message: string;
+      /** @description The status or the column, which is the key of the answer. */
+      subject: string;
+    };
+    /**
+     * @description Which option takes the answer: `statuses`, `amounts` or `time_zone`.
+     * @enum {string}
+     */
+    OrderQuestionKind: "status" | "amount" | "time_zone";
+    /** @description Money that was paid back. It may be sent before its order. */
+    OrderRefund: {
+      /**
+       * Format: float
+       * @description Default: all that was paid for the item or the order.
+       */
+      amount?: number | null;
+      item_id?: null | components["schemas"]["Id"];
+      /** @description Id of the refund within its order. Sending it again corrects the refund. */
+      refund_id: components["schemas"]["Id"];
+      timestamp?: null | components["schemas"]["Timestamp"];
+    };
+    /** @description Result of one order. */
+    OrderResult: {
+      error?: null | components["schemas"]["ErrorDetail"];
+      /**
+       * @description `added`, `changed`, or `unchanged` for a repetition or an older state. Otherwise `not_collected`, `erased`,
+       *     `expired`, `rejected` or `unknown`, as for an event.
+       */
+      outcome: string;
+    };
+    /**
+     * @description What has become of an order or a line. `sale`: paid. `cancelled`: undone, which says nothing about taste.
+     *     `returned`: sent back or refunded in full. `removed`: unpaid, failed or deleted, so that nothing of it stays.
+     * @enum {string}
+     */
+    OrderStatus: "sale" | "cancelled" | "returned" | "removed";
+    /** @description The orders with one status and currency. */
+    OrderSum: {
+      currency?: string | null;
+      /** @description `sale`, `unpaid`, `cancelled` or `returned`; null if a question asks for it. */
+      meaning?: string | null;
+      /** Format: int64 */
+      orders: number;
+      /**
+       * Format: double
+       * @description What was paid for the goods and not refunded. An unknown status is counted as a sale.
+       */
+      revenue: number;
+      /** @description The status as the file writes it, or an empty text. */
+      status: string;
+    };
+    /** @description What a file of orders adds up to, and what must be answered before it is stored. */
+    OrderSummary: {
+      /**
+       * Format: int64
+       * @description Number of stored orders that the import would change.
+       */
+      changed_orders: number;
+      /** @description Whether the whole file has been read. */
+      is_complete: boolean;
+      /**
+       * Format: int64
+       * @description How many of those are stored for another customer.
+       */
+      moved_orders: number;
+      questions: components["schemas"]["OrderQuestion"][];
+      sums: components["schemas"]["OrderSum"][];
+    };
     /** @description The figures of the whole cluster, which the responding node has collected from all nodes. */
     Overview: {
       cluster: components["schemas"]["Cluster"];
@@ -4887,7 +5275,7 @@ export interface components {
     ProblemSeverity: "error" | "warning" | "info";
     /** @description The attributes of one user in a batch. Consent, blocks and events stay unchanged. */
     Profile: {
-      /** @description Attributes, which replace all previous ones: at most 64 names of 1 to 64 bytes. */
+      /** @description Attributes, which replace all previous ones: at most 1,000 names of 1 to 64 bytes. */
       attributes?: {
         [key: string]: components["schemas"]["AttributeValue"];
       };
@@ -5155,7 +5543,7 @@ export interface components {
       backfill?: boolean | null;
       /** @description Factors for the odds that some items are chosen; at most 6. */
       boost?: components["schemas"]["Boost"][] | null;
-      /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. Must be an expression of at most 4096 bytes. */
+      /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. Must be an expression of at most 131072 bytes. */
       boost_formula?: string | null;
       /**
        * @description A search engine's score for each of the `candidates`, on any scale where higher is better.
@@ -5201,7 +5589,7 @@ export interface components {
       exploration?: number | null;
       /** @description Adds the ranker's `features` to each of the first 100 items. It needs the role for personal data. */
       features?: boolean;
-      /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 4096 bytes. */
+      /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 131072 bytes. */
       filter?: string | null;
       /** @description Further filters, each of which can have dates and a condition; at most 4. */
       filters?: components["schemas"]["FilterRule"][] | null;
@@ -5507,6 +5895,8 @@ export interface components {
     };
     /** @description The figures of one day, scenario or item, or of a combination of these. */
     ResultRow: {
+      /** @description The amounts as they were paid, with the report's currency first. It is empty if the period has no other. */
+      by_currency?: components["schemas"]["CurrencyRevenue"][];
       /**
        * Format: int64
        * @description The clicks, of which each item of a list has only one.
@@ -5562,12 +5952,17 @@ export interface components {
     ResultsReport: {
       /** @description What the figures count and what they cannot tell, in sentences to show beside them. */
       attribution: string[];
+      /** @description The other currencies that those amounts include, by the schema's exchange rates. */
+      converted_currencies?: string[];
       /**
        * Format: int64
        * @description The events that were acknowledged before this time are included. In milliseconds since 1970.
        */
       counted_at_ms: number;
-      /** @description The currency of the revenue, such as `EUR`. It is null if the period's purchases state none, or several. */
+      /**
+       * @description The currency of every `revenue` and `shop_revenue`, such as `EUR`: that of the schema, or else the one with the
+       *     most orders. It is null if none is stated.
+       */
       currency?: string | null;
       /** @description The first day of the period in UTC, as `YYYY-MM-DD`. */
       first_day: string;
@@ -5577,6 +5972,8 @@ export interface components {
       rows: components["schemas"]["ResultRow"][];
       /** @description The whole period, for all lists or for those of the requested scenario. */
       total: components["schemas"]["ResultRow"];
+      /** @description The currencies without a rate. Their revenue is only in the rows' `by_currency`. */
+      unconverted_currencies?: string[];
       /** @description What is missing from this report. */
       warnings: components["schemas"]["ResultsWarning"][];
     };
@@ -5638,7 +6035,7 @@ export interface components {
       backfill?: boolean | null;
       /** @description Factors for the odds that some items are chosen; at most 6. */
       boost?: components["schemas"]["Boost"][] | null;
-      /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. Must be an expression of at most 4096 bytes. */
+      /** @description Boost whose factor is computed for each item, such as `margin * decay(age(published), 30d)`. It reorders about the best 200 items. An item that lacks a value has the factor 1. Must be an expression of at most 131072 bytes. */
       boost_formula?: string | null;
       /** @description Limits on items that share a value; at most 4. */
       caps?: components["schemas"]["Cap"][] | null;
@@ -5655,7 +6052,7 @@ export interface components {
        */
       exploration?: number | null;
       fallback?: null | components["schemas"]["ListKind"];
-      /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 4096 bytes. */
+      /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 131072 bytes. */
       filter?: string | null;
       /** @description Further filters, each of which can have dates and a condition; at most 4. */
       filters?: components["schemas"]["FilterRule"][] | null;
@@ -5955,6 +6352,47 @@ export interface components {
        * @description Number of trials, 1 to 100. Default: 20.
        */
       trials?: number | null;
+    };
+    /**
+     * @description What counts of an order, whichever way it has arrived. The claims of browsers are left out.
+     * @example {
+     *       "lines": [
+     *         {
+     *           "amount": 36,
+     *           "currency": "EUR",
+     *           "item_id": "i7",
+     *           "status": "sale",
+     *           "timestamp": 1772366400000
+     *         }
+     *       ],
+     *       "order_id": "1042",
+     *       "refunds": []
+     *     }
+     */
+    StoredOrder: {
+      /** @description The products, by item. */
+      lines: components["schemas"]["StoredOrderEntry"][];
+      /** @description Number of the order. */
+      order_id: string;
+      /** @description The refunds, which are still to be deducted from the lines. */
+      refunds: components["schemas"]["StoredOrderEntry"][];
+    };
+    /** @description A stored line or refund. */
+    StoredOrderEntry: {
+      /**
+       * Format: float
+       * @description What was paid, or paid back.
+       */
+      amount?: number | null;
+      /** @description Currency of the amount. */
+      currency?: string | null;
+      /** @description Absent for the refund of a whole order, and for a line whose product is unknown. */
+      item_id?: string | null;
+      status: components["schemas"]["OrderStatus"];
+      /** @description Store within which the order's number is unique. */
+      store?: string | null;
+      /** @description Time of the order or of the refund. */
+      timestamp: components["schemas"]["Timestamp"];
     };
     /** @description A list of items that was recommended to a user. */
     StoredRecommendation: {
@@ -6310,6 +6748,21 @@ export interface components {
       expired_items: number;
       /**
        * Format: int64
+       * @description Events of the import that stay, because another import has them too.
+       */
+      kept_events: number;
+      /**
+       * Format: int64
+       * @description Events that the import had replaced or removed, and that are as before again.
+       */
+      restored_events: number;
+      /**
+       * Format: int64
+       * @description The orders of those events.
+       */
+      restored_orders: number;
+      /**
+       * Format: int64
        * @description Items that have their values from before the import again.
        */
       reverted_items: number;
@@ -6319,7 +6772,7 @@ export interface components {
       counts: components["schemas"]["UndoCounts"];
       /** @description `cursor` of the next request, which any node accepts. Absent after the last step. */
       next_cursor?: string | null;
-      /** @description In the last step, what may be left to do, such as repeating a later import of the same events. */
+      /** @description In the last step, what becomes of the import's changes to the schema, and what stays of its events. */
       notes: string[];
     };
     /**
@@ -6385,6 +6838,18 @@ export interface components {
     /** @description How a file is read. The options correspond to the flags of `docent import`, and what they leave open is detected. */
     UploadOptions: {
       /**
+       * @description Answers to the questions about columns of amounts. The collection remembers them.
+       * @default {}
+       */
+      amounts?: {
+        [key: string]: string;
+      };
+      /**
+       * @description Whether an upload of orders only reads the file for its `orders`, and stores nothing. Default: false.
+       * @default null
+       */
+      check_only?: boolean | null;
+      /**
        * @description Whether to import the file even if its reading is doubtful. Default: false.
        * @default null
        */
@@ -6425,13 +6890,30 @@ export interface components {
       map?: {
         [key: string]: string;
       };
+      /**
+       * @description The sheet of a workbook, or the file of a zip archive: one of the preview's `parts`. Needed if there are several.
+       * @default null
+       */
+      part?: string | null;
       /** @default null */
       quotes?: null | components["schemas"]["UploadQuoteStyle"];
+      /**
+       * @description Answers to the questions about statuses of orders. The collection remembers them.
+       * @default {}
+       */
+      statuses?: {
+        [key: string]: string;
+      };
       /**
        * @description Format of ambiguous timestamps in `strptime` syntax, such as `%d/%m/%Y %H:%M`.
        * @default null
        */
       time_format?: string | null;
+      /**
+       * @description Zone of the times in orders that state none, such as `Europe/Berlin`. The collection remembers it.
+       * @default null
+       */
+      time_zone?: string | null;
       /** @default null */
       timestamp_unit?: null | components["schemas"]["UploadTimestampUnit"];
       /**
@@ -6454,6 +6936,7 @@ export interface components {
       next?: null | components["schemas"]["NextChunk"];
       /** @description What this call did besides storing rows, or failed to do. */
       notes: string[];
+      orders?: null | components["schemas"]["OrderSummary"];
       /**
        * Format: int32
        * @description How much of the file has been dealt with, from 0 to 100.
@@ -6541,7 +7024,7 @@ export interface components {
      *     }
      */
     User: {
-      /** @description Attributes, such as the country: at most 64 names of 1 to 64 bytes. */
+      /** @description Attributes, such as the country: at most 1,000 names of 1 to 64 bytes. */
       attributes?: {
         [key: string]: components["schemas"]["AttributeValue"];
       };
@@ -6637,6 +7120,7 @@ export type ArmComparison = components['schemas']['ArmComparison'];
 export type ArmDifferences = components['schemas']['ArmDifferences'];
 export type ArmMetric = components['schemas']['ArmMetric'];
 export type ArmRequest = components['schemas']['ArmRequest'];
+export type ArmRevenue = components['schemas']['ArmRevenue'];
 export type AttributeChange = components['schemas']['AttributeChange'];
 export type AttributeValue = components['schemas']['AttributeValue'];
 export type AttributedEvent = components['schemas']['AttributedEvent'];
@@ -6653,6 +7137,9 @@ export type BatchEvent = components['schemas']['BatchEvent'];
 export type BatchFilterRule = components['schemas']['BatchFilterRule'];
 export type BatchId = components['schemas']['BatchId'];
 export type BatchListImpressions = components['schemas']['BatchListImpressions'];
+export type BatchOrder = components['schemas']['BatchOrder'];
+export type BatchOrderLine = components['schemas']['BatchOrderLine'];
+export type BatchOrderRefund = components['schemas']['BatchOrderRefund'];
 export type BatchPin = components['schemas']['BatchPin'];
 export type BatchRecommendRequest = components['schemas']['BatchRecommendRequest'];
 export type BatchReserve = components['schemas']['BatchReserve'];
@@ -6693,6 +7180,7 @@ export type Coverage = components['schemas']['Coverage'];
 export type CreateCollectionRequest = components['schemas']['CreateCollectionRequest'];
 export type CreateKeyRequest = components['schemas']['CreateKeyRequest'];
 export type CreateKeyResponse = components['schemas']['CreateKeyResponse'];
+export type CurrencyRevenue = components['schemas']['CurrencyRevenue'];
 export type DataCounts = components['schemas']['DataCounts'];
 export type DataQualityReport = components['schemas']['DataQualityReport'];
 export type DataQualityWarning = components['schemas']['DataQualityWarning'];
@@ -6712,6 +7200,7 @@ export type ErrorDetail = components['schemas']['ErrorDetail'];
 export type ErrorKindSchema = components['schemas']['ErrorKindSchema'];
 export type ErrorResponse = components['schemas']['ErrorResponse'];
 export type Event = components['schemas']['Event'];
+export type EventColumns = components['schemas']['EventColumns'];
 export type EventId = components['schemas']['EventId'];
 export type EventResult = components['schemas']['EventResult'];
 export type EventType = components['schemas']['EventType'];
@@ -6753,6 +7242,8 @@ export type ImportWarning = components['schemas']['ImportWarning'];
 export type Impression = components['schemas']['Impression'];
 export type IngestEventsRequest = components['schemas']['IngestEventsRequest'];
 export type IngestEventsResponse = components['schemas']['IngestEventsResponse'];
+export type IngestOrdersRequest = components['schemas']['IngestOrdersRequest'];
+export type IngestOrdersResponse = components['schemas']['IngestOrdersResponse'];
 export type IngestOutcome = components['schemas']['IngestOutcome'];
 export type Item = components['schemas']['Item'];
 export type ItemChange = components['schemas']['ItemChange'];
@@ -6800,6 +7291,15 @@ export type MoveCause = components['schemas']['MoveCause'];
 export type NextChunk = components['schemas']['NextChunk'];
 export type NodeState = components['schemas']['NodeState'];
 export type OpenApi = components['schemas']['OpenApi'];
+export type Order = components['schemas']['Order'];
+export type OrderLine = components['schemas']['OrderLine'];
+export type OrderQuestion = components['schemas']['OrderQuestion'];
+export type OrderQuestionKind = components['schemas']['OrderQuestionKind'];
+export type OrderRefund = components['schemas']['OrderRefund'];
+export type OrderResult = components['schemas']['OrderResult'];
+export type OrderStatus = components['schemas']['OrderStatus'];
+export type OrderSum = components['schemas']['OrderSum'];
+export type OrderSummary = components['schemas']['OrderSummary'];
 export type Overview = components['schemas']['Overview'];
 export type PastScenario = components['schemas']['PastScenario'];
 export type PendingPurge = components['schemas']['PendingPurge'];
@@ -6855,6 +7355,8 @@ export type StageTime = components['schemas']['StageTime'];
 export type StartExperimentRequest = components['schemas']['StartExperimentRequest'];
 export type StartModelUploadRequest = components['schemas']['StartModelUploadRequest'];
 export type StartStudyRequest = components['schemas']['StartStudyRequest'];
+export type StoredOrder = components['schemas']['StoredOrder'];
+export type StoredOrderEntry = components['schemas']['StoredOrderEntry'];
 export type StoredRecommendation = components['schemas']['StoredRecommendation'];
 export type Study = components['schemas']['Study'];
 export type SuggestedAttribute = components['schemas']['SuggestedAttribute'];
@@ -9348,6 +9850,69 @@ export interface operations {
       };
     };
   };
+  post_orders: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "orders": [
+         *         {
+         *           "currency": "EUR",
+         *           "lines": [
+         *             {
+         *               "item_id": "i7",
+         *               "paid": 36,
+         *               "quantity": 2
+         *             },
+         *             {
+         *               "item_id": "i9",
+         *               "paid": 9
+         *             }
+         *           ],
+         *           "order_id": "1042",
+         *           "refunds": [
+         *             {
+         *               "item_id": "i9",
+         *               "refund_id": "r1"
+         *             }
+         *           ],
+         *           "timestamp": "2026-03-01T12:00:00Z",
+         *           "user_id": "ann"
+         *         }
+         *       ]
+         *     }
+         */
+        "application/json": components["schemas"]["IngestOrdersRequest"];
+      };
+    };
+    responses: {
+      /** @description A result for each order */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "results": [
+           *         {
+           *           "outcome": "added"
+           *         }
+           *       ],
+           *       "warnings": []
+           *     }
+           */
+          "application/json": components["schemas"]["IngestOrdersResponse"];
+        };
+      };
+    };
+  };
   get_overview: {
     parameters: {
       query?: never;
@@ -11447,6 +12012,46 @@ export interface operations {
            *     }
            */
           "application/json": components["schemas"]["MergeUserResponse"];
+        };
+      };
+    };
+  };
+  get_order: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path: {
+        /** @description Id of the user */
+        id: string;
+        /** @description Number of the order */
+        order_id: string;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The order */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          /**
+           * @example {
+           *       "lines": [
+           *         {
+           *           "amount": 36,
+           *           "currency": "EUR",
+           *           "item_id": "i7",
+           *           "status": "sale",
+           *           "timestamp": 1772366400000
+           *         }
+           *       ],
+           *       "order_id": "1042",
+           *       "refunds": []
+           *     }
+           */
+          "application/json": components["schemas"]["StoredOrder"];
         };
       };
     };

@@ -27,16 +27,19 @@ export class ImportsResource extends Resource {
   }
 
   /**
-   * Deletes the events that an import added and reverts its changes to items, and yields the counts so far after each
-   * step. If it ends early, call it again for the rest.
+   * Deletes the events that an import added and reverts its changes to orders, items and the schema. It yields the
+   * counts so far after each step, and with the last the notes on what stays. If it ends early, call it again.
    */
-  async *undo(number: number, options?: CallOptions): AsyncGenerator<api.UndoCounts> {
-    const stepOptions = { ...withUploadTimeout(options), maxAttempts: options?.maxAttempts ?? DEFAULT_CHUNK_ATTEMPTS };
-    const body: api.UndoImportRequest = { number };
+  async *undo(
+    number: number,
+    { dryRun = false, ...options }: CallOptions & { dryRun?: boolean } = {},
+  ): AsyncGenerator<api.UndoCounts & { notes: string[] }> {
+    const stepOptions = { ...withUploadTimeout(options), maxAttempts: options.maxAttempts ?? DEFAULT_CHUNK_ATTEMPTS };
+    const body: api.UndoImportRequest = { number, dry_run: dryRun };
     do {
       const progress = await this.routes.json("post", "/v1/imports:undo", { body }, stepOptions, UPLOAD_POLICY);
       body.cursor = progress.next_cursor ?? null;
-      yield progress.counts;
+      yield { ...progress.counts, notes: progress.notes };
     } while (body.cursor);
   }
 

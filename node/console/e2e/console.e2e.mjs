@@ -470,8 +470,12 @@ describe("a shop's files on one node", () => {
   async function undoImport(number) {
     await button(`Undo import ${number}`).click();
     await tab.inspect("data-undo");
-    await confirm("Undo import");
+    await button("Undo import", dialog()).click();
+    await button("Done", dialog()).waitFor();
+    const account = await dialog().innerText();
+    await confirm("Done");
     await page.getByRole("row", { name: new RegExp(`^${number} .* Undone`) }).waitFor();
+    return account;
   }
 
   step("drops compressed orders on the first page, and imports them without a correction", async () => {
@@ -546,7 +550,7 @@ describe("a shop's files on one node", () => {
     await page.reload();
     await page.getByRole("row", { name: /long.csv Not finished Not counted/ }).waitFor();
 
-    await Promise.all([page.getByText("10,000 events and 0 items deleted").waitFor(), undoImport(3)]);
+    assert.match(await undoImport(3), /10,000 events and 0 items deleted/);
     assert.deepEqual((await client.users.events("visitor0")).events, []);
   });
 

@@ -6,6 +6,7 @@ export const NO_VALUE = "–";
 const LOCALE = "en-US";
 const countFormat = new Intl.NumberFormat(LOCALE, { maximumFractionDigits: 0 });
 const compactFormat = new Intl.NumberFormat(LOCALE, { notation: "compact", maximumSignificantDigits: 3 });
+const amountFormat = new Intl.NumberFormat(LOCALE, { minimumFractionDigits: 2, maximumFractionDigits: 2 });
 const timeFormat = new Intl.DateTimeFormat(LOCALE, { dateStyle: "medium", timeStyle: "short", hourCycle: "h23" });
 const listFormat = new Intl.ListFormat("en-GB");
 
@@ -17,6 +18,16 @@ export function formatCount(count: number): string {
 /** Formats a number with three significant digits, as in "12.3K" or "0.0412". */
 export function formatCompact(value: number): string {
   return compactFormat.format(value);
+}
+
+/** Formats an amount of money without its currency, as in "1,234.50". */
+export function formatAmount(amount: number): string {
+  return amountFormat.format(amount);
+}
+
+/** Names a currency, or the amounts that state none. */
+export function formatCurrency(code: string | null | undefined): string {
+  return code ?? "no currency";
 }
 
 /** Formats a share from 0 to 1, as in "12.5%". */

@@ -28,6 +28,7 @@ const REWRITES: [RegExp, string][] = [
   [/run `docent train` without --algorithm/, "choose “Train a model” under Models, and keep the default algorithm"],
   [/run `docent train`/, "choose “Train a model” under Models"],
   [/(with|in|in the file passed to) `docent schema (apply|show)( FILE)?`/g, "under Data › Schema"],
+  [/currency and exchange_rates in the schema/, "a currency and rates under Data › Schema"],
   [/with `docent imports undo( NUMBER)?`/, "with “Undo” under Data › Import"],
   [/(import a file|import the catalog) with `docent import \w+`/, "$1 by dropping it on this page"],
   [/with `docent items take-down`/, "with “Take down” on its page"],
@@ -39,7 +40,7 @@ const REWRITES: [RegExp, string][] = [
   [/`docent explain`/, "“Why not…”"],
 ];
 
-/** The console edits only the event types of the schema, so a hint about another part needs its command. */
+/** The console edits only the orders and event types of the schema, so a hint about another part needs its command. */
 const OTHER_SCHEMA_PARTS = /(\[(collector|\w+_attributes|ancillary_items)\]|attribute).*`docent schema apply/;
 
 export function nameControls(message: string): string {

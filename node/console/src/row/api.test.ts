@@ -10,23 +10,17 @@ const IMPRESSION = { ...ORIGIN, type: "impression", item_id: "lamp", position: 1
 
 let reporter: EventReporter;
 let accepted: object[];
-let isOldNode: boolean;
 
 beforeEach(() => {
   reporter = new EventReporter({ scriptUrl: "https://docent.example/row.js", key: "key", visitorId: "ada" });
   accepted = [];
-  isOldNode = false;
   const page = new EventTarget();
   vi.useFakeTimers();
   vi.stubGlobal("document", page);
   vi.stubGlobal("addEventListener", page.addEventListener.bind(page));
   vi.stubGlobal("removeEventListener", page.removeEventListener.bind(page));
   vi.stubGlobal("fetch", async (_: URL, request: { body: string }) => {
-    const body = JSON.parse(request.body);
-    if (isOldNode && (body.impressions || body.defer)) {
-      return Response.json({}, { status: 400 });
-    }
-    accepted.push(body);
+    accepted.push(JSON.parse(request.body));
     return Response.json({});
   });
 });
@@ -42,20 +36,12 @@ it("items that come into view one after the other share one deferred call", () =
   reporter.track({ ...IMPRESSION, item_id: "rug", position: 3 });
   vi.runAllTimers();
   const impressions = [{ ...ORIGIN, session_id: "ada", item_ids: ["lamp", "rug"], positions: [1, 3] }];
-  expect(accepted).toEqual([{ impressions, defer: true }]);
+  expect(accepted).toEqual([{ events: [], impressions, defer: true }]);
 });
 
-it("a node of 0.2.0 gets the impressions as events", async () => {
-  isOldNode = true;
-  reporter.track(IMPRESSION);
-  vi.runAllTimers();
-  await vi.waitFor(() => expect(accepted).toMatchObject([{ events: [IMPRESSION] }]));
-});
-
-it.each(["click", "pagehide", "visibilitychange"])("%s sends everything at once, in a call for any node", (cause) => {
-  isOldNode = true;
-  const events = cause === "click" ? [IMPRESSION, { ...IMPRESSION, type: "click" }] : [IMPRESSION];
-  events.forEach((event) => reporter.track(event));
+it.each(["click", "pagehide", "visibilitychange"])("%s sends everything at once, in one call", (cause) => {
+  const events = cause === "click" ? [{ ...IMPRESSION, type: "click" }] : [];
+  [IMPRESSION, ...events].forEach((event) => reporter.track(event));
   document.dispatchEvent(new Event(cause));
-  expect(accepted).toMatchObject([{ events }]);
+  expect(accepted).toMatchObject([{ events, impressions: [{ item_ids: ["lamp"] }], defer: false }]);
 });

@@ -64,10 +64,8 @@ export async function post(
 }
 
 /**
- * Reports the events of one list and user. Impressions are collected, and sent in one compact, deferred call.
- *
- * A node of 0.2.0 refuses that call, and a page that is gone cannot make another. After a click, or when the page is
- * hidden, whatever is pending therefore leaves at once as ordinary events.
+ * Reports the events of one list and user. Impressions are collected, and sent in one compact, deferred call. After a
+ * click, or when the page is hidden, whatever is pending leaves at once.
  */
 export class EventReporter {
   readonly #connection: RowConnection;
@@ -79,50 +77,41 @@ export class EventReporter {
   }
 
   track(event: EventInput): void {
-    const isImpression = event.type === "impression";
-    // Without a session, fatigue would count each impression as a visit. With one, it ends a visit at a long pause.
-    const session_id = isImpression ? this.#connection.visitorId : undefined;
     // With an id, an event that is sent twice counts once.
-    this.#pending.push({ ...event, session_id, event_id: randomId() });
-    if (!isImpression) {
-      this.#flushAsEvents();
+    this.#pending.push({ ...event, event_id: randomId() });
+    if (event.type !== "impression") {
+      this.#flushAtOnce();
     } else if (this.#pending.length === 1) {
-      this.#timer = setTimeout(() => this.#flush(postImpressions), COLLECT_MS);
+      this.#timer = setTimeout(() => this.#flush(true), COLLECT_MS);
       // Phones often end a hidden page without `pagehide`, and some browsers leave a page without `visibilitychange`.
-      document.addEventListener("visibilitychange", this.#flushAsEvents);
-      addEventListener("pagehide", this.#flushAsEvents);
+      document.addEventListener("visibilitychange", this.#flushAtOnce);
+      addEventListener("pagehide", this.#flushAtOnce);
     }
   }
 
-  readonly #flushAsEvents = (): void => this.#flush(postEvents);
+  readonly #flushAtOnce = (): void => this.#flush(false);
 
-  #flush(send: typeof postEvents): void {
+  #flush(defer: boolean): void {
     clearTimeout(this.#timer);
-    document.removeEventListener("visibilitychange", this.#flushAsEvents);
-    removeEventListener("pagehide", this.#flushAsEvents);
+    document.removeEventListener("visibilitychange", this.#flushAtOnce);
+    removeEventListener("pagehide", this.#flushAtOnce);
     while (this.#pending.length > 0) {
       // If not all requests may outlive the page, the one with the click matters most.
-      const events = this.#pending.splice(-MAX_BATCH_EVENTS);
-      send(this.#connection, events).catch((error) => warn(`events were not reported: ${error}`));
+      const batch = this.#pending.splice(-MAX_BATCH_EVENTS);
+      const events = batch.filter((event) => event.type !== "impression");
+      const seen = batch.filter((event) => event.type === "impression");
+      const impressions = seen.length > 0 ? [this.#pack(seen)] : [];
+      post(this.#connection, "events", { events, impressions, defer }).catch((error) =>
+        warn(`events were not reported: ${error}`),
+      );
     }
   }
-}
 
-async function postEvents(connection: RowConnection, events: EventInput[]): Promise<void> {
-  await post(connection, "events", { events });
-}
-
-async function postImpressions(connection: RowConnection, events: EventInput[]): Promise<void> {
-  const { user_id, session_id, recommendation_id } = events[0]!;
-  const item_ids = events.map((event) => event.item_id);
-  const positions = events.map((event) => event.position);
-  const impressions = [{ user_id, session_id, recommendation_id, item_ids, positions }];
-  try {
-    await post(connection, "events", { impressions, defer: true });
-  } catch (error) {
-    if ((error as Error).cause !== 400) {
-      throw error;
-    }
-    await postEvents(connection, events);
+  #pack(seen: EventInput[]): object {
+    const { user_id, recommendation_id } = seen[0]!;
+    const item_ids = seen.map((event) => event.item_id);
+    const positions = seen.map((event) => event.position);
+    // Without a session, fatigue would count each impression as a visit. With one, it ends a visit at a long pause.
+    return { user_id, session_id: this.#connection.visitorId, recommendation_id, item_ids, positions };
   }
 }

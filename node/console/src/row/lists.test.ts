@@ -11,14 +11,11 @@ function query(key: string, scenario: string, cart = "") {
   return { options: { key, scenario, cart }, connection, userId: "ada", onList: vi.fn(), onError: vi.fn() };
 }
 
-// This is a node of 0.2.0, whose lists hold their scenario's name.
+// In this node, lists hold their scenario's name.
 beforeEach(() => {
   vi.mocked(post).mockReset();
   vi.mocked(post).mockImplementation(async (_connection, _path, body) => {
-    const { rows } = body as { rows: { scenario: string; pending_events?: object }[] };
-    if (rows.some((row) => row.pending_events)) {
-      throw new Error("unknown field", { cause: 400 });
-    }
+    const { rows } = body as { rows: { scenario: string }[] };
     if (rows.some((row) => row.scenario === "private")) {
       throw new Error("not allowed", { cause: 403 });
     }
@@ -39,10 +36,4 @@ it.each([query("one", "private"), query("one", "b", "[")])("a row with wrong opt
   await loadLists([wrong, right], { shownIds: [] });
   expect(wrong.onError).toHaveBeenCalledOnce();
   expect(right.onList).toHaveBeenCalledOnce();
-});
-
-it("a node of 0.2.0 is asked again without the view", async () => {
-  const row = query("one", "a");
-  await loadLists([row], { shownIds: [], viewedId: "lamp" });
-  expect(row.onList).toHaveBeenCalledOnce();
 });

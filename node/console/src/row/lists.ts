@@ -52,12 +52,11 @@ async function loadBatch(batch: RowQuery[], page: PageContext): Promise<void> {
       }
     }
   } catch (error) {
-    // One row with wrong options fails the whole call, and a node of 0.2.0 refuses `pending_events`.
+    // One row with wrong options fails the whole call.
     const status = (error as Error).cause;
     const isRefused = rows === undefined || status === 400 || status === 403;
-    const canSimplify = batch.length > 1 || page.viewedId !== undefined;
     for (const query of batch) {
-      if (isRefused && canSimplify) {
+      if (isRefused && batch.length > 1) {
         await loadBatch([query], { shownIds: page.shownIds });
       } else {
         query.onError(error);

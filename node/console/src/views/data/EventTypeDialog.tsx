@@ -10,6 +10,8 @@ import { Button, Dialog, ErrorNotice, Notice, SelectField, showToast, TextField 
 /** A dry run reads all events, up to the server's own time limit. */
 const DRY_RUN_TIMEOUT_MS = 60_000;
 
+const NUMBER = { type: "number", step: "any" };
+
 const MEANINGS = [
   { value: "positive", label: "Positive: the user likes the item" },
   { value: "negative", label: "Negative: the user dislikes the item" },
@@ -33,18 +35,31 @@ export function EventTypeDialog({ schema: currentSchema, typeName, onClose }: Ev
     meaning: existing?.meaning ?? "positive",
     hides: String(existing?.hides ?? "never"),
     weight: String(existing?.weight ?? 1),
+    lowest: String(existing?.scale?.[0] ?? ""),
+    highest: String(existing?.scale?.[1] ?? ""),
+    likesFrom: String(existing?.likes_from ?? ""),
+    dislikesBelow: String(existing?.dislikes_below ?? ""),
   });
   const dryRun = useAction(() =>
     client.schema.put({ ...changedSchema(), dry_run: true }, { timeoutMs: DRY_RUN_TIMEOUT_MS }),
   );
   const apply = useAction(() => client.schema.put(changedSchema()), { onSuccess: finish });
   const error = apply.error ?? dryRun.error;
+  const hasScale = form.lowest !== "" || form.highest !== "";
 
   function changedSchema(): Schema {
     const { name, meaning, hides, weight } = form;
     // The thresholds and the weight apply only to some meanings, so a new meaning starts without them.
     const kept = meaning === existing?.meaning ? existing : { keep_days: existing?.keep_days };
-    const type: EventType = { ...kept, meaning, hides, weight: meaning === "positive" ? Number(weight) : undefined };
+    const type: EventType = { ...kept, meaning, hides };
+    if (meaning === "positive") {
+      type.weight = Number(weight);
+      type.scale = hasScale ? [Number(form.lowest), Number(form.highest)] : undefined;
+      type.likes_from = form.likesFrom === "" ? undefined : Number(form.likesFrom);
+      type.dislikes_below = form.dislikesBelow === "" ? undefined : Number(form.dislikesBelow);
+    } else {
+      type.weight = undefined;
+    }
     return { ...schema, types: { ...schema.types, [name]: type } };
   }
 
@@ -52,6 +67,11 @@ export function EventTypeDialog({ schema: currentSchema, typeName, onClose }: Ev
     setForm({ ...form, ...fields });
     dryRun.reset();
     apply.reset();
+  }
+
+  /** The thresholds of one scale would misread another, so they go back to their defaults. */
+  function changeScale(fields: Partial<typeof form>) {
+    change({ ...fields, likesFrom: "", dislikesBelow: "" });
   }
 
   function submit(event: SyntheticEvent) {
@@ -101,6 +121,38 @@ export function EventTypeDialog({ schema: currentSchema, typeName, onClose }: Ev
             value={form.weight}
             onChange={(weight) => change({ weight })}
           />
+        )}
+        {form.meaning === "positive" && (
+          <div className="field-grid wide">
+            <TextField
+              {...NUMBER}
+              label="Lowest rating"
+              required={hasScale}
+              value={form.lowest}
+              onChange={(lowest) => changeScale({ lowest })}
+            />
+            <TextField
+              {...NUMBER}
+              label="Highest rating"
+              required={hasScale}
+              value={form.highest}
+              onChange={(highest) => changeScale({ highest })}
+            />
+            <TextField
+              {...NUMBER}
+              label="A like from"
+              placeholder={hasScale ? "By the scale" : "Any value"}
+              value={form.likesFrom}
+              onChange={(likesFrom) => change({ likesFrom })}
+            />
+            <TextField
+              {...NUMBER}
+              label="A dislike below"
+              placeholder={hasScale ? "By the scale" : "None"}
+              value={form.dislikesBelow}
+              onChange={(dislikesBelow) => change({ dislikesBelow })}
+            />
+          </div>
         )}
         {dryRun.result && <ChangeEffect change={dryRun.result} />}
         {error && <ErrorNotice error={error} />}

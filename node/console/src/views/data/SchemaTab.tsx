@@ -9,6 +9,7 @@ import { usePolled } from "@/api/usePolled";
 import { capitalize, NO_VALUE, pluralize } from "@/lib/format";
 import { Age, Badge, Button, Card, type Column, Facts, IconButton, Loaded, Table, TextField, type Tone } from "@/ui";
 import { EventTypeDialog } from "./EventTypeDialog";
+import { OrderSettingsCard } from "./OrderSettings";
 
 type NamedEventType = EventType & { name: string };
 
@@ -42,13 +43,14 @@ export function SchemaTab() {
             title="Schema"
             description={
               <>
-                Event types can be changed below, and everything else with <code>docent schema</code>.
+                Orders and event types can be changed below, and everything else with <code>docent schema</code>.
               </>
             }
             actions={<Age of={polledSchema} />}
           >
             <SchemaFacts schema={schema} />
           </Card>
+          <OrderSettingsCard schema={schema} />
           <div className="columns">
             <AttributeTypes title="Item attributes" types={schema.item_attributes} />
             <AttributeTypes title="User attributes" types={schema.user_attributes} />

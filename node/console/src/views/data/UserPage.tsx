@@ -24,7 +24,7 @@ import {
   Table,
 } from "@/ui";
 import { AttributesCard } from "./AttributesCard";
-import { formatAttributes, formatTimestamp } from "./values";
+import { formatContext, formatTimestamp } from "./values";
 
 const EVENTS_PER_REQUEST = 1000;
 const ROWS_PER_PAGE = 15;
@@ -43,7 +43,7 @@ const EVENT_COLUMNS: Column<Event>[] = [
   {
     header: "Context",
     isSecondary: true,
-    cell: (event) => <span className="muted data-text">{formatAttributes(event.context)}</span>,
+    cell: (event) => <span className="muted data-text">{formatContext(event.context)}</span>,
   },
   { header: "Time", cell: (event) => <span className="muted small">{formatTimestamp(event.timestamp)}</span> },
 ];

@@ -1,7 +1,7 @@
 // Each metric of each arm per user, and its difference from the control with the interval.
 
 import type { ArmMetric, DifferenceDirection, Experiment, ExperimentArm, ExperimentMetric } from "@docent/client";
-import { formatChange, formatCompact, formatCount, NO_VALUE } from "@/lib/format";
+import { formatAmount, formatChange, formatCompact, formatCount, formatCurrency, NO_VALUE } from "@/lib/format";
 import { Badge, Card, type Column, Table, type Tone } from "@/ui";
 import { formatDifference, METRIC_CHOICES, METRIC_HINTS, METRIC_LABELS } from "./wording";
 
@@ -31,8 +31,10 @@ function MetricResults({ experiment, metric }: { experiment: Experiment; metric:
   const bounds = arms.flatMap((arm) => Object.values(arm[metric].comparison?.interval ?? {}) as number[]);
   const axisLimit = Math.max(...bounds.map(Math.abs));
   const isTrustworthy = experiment.verdict.outcome !== "invalid";
-  const columns: Column<ExperimentArm>[] = [
-    { header: "Arm", cell: (arm) => <div className="arm-name">{arm.name}</div> },
+  const isRevenue = metric === "revenue" || metric === "total_revenue";
+  const isComparable = !isRevenue || experiment.is_revenue_comparable;
+  const paidColumns = isRevenue ? currencyColumns(arms, metric) : [];
+  const comparisonColumns: Column<ExperimentArm>[] = [
     { header: "Total", kind: "number", isSecondary: true, cell: (arm) => formatCount(arm[metric].total) },
     {
       header: "Per user",
@@ -55,17 +57,34 @@ function MetricResults({ experiment, metric }: { experiment: Experiment; metric:
       ),
     },
   ];
+  const columns: Column<ExperimentArm>[] = [
+    { header: "Arm", cell: (arm) => <div className="arm-name">{arm.name}</div> },
+    ...paidColumns.map((column) => ({ ...column, isSecondary: isComparable })),
+    ...(isComparable ? comparisonColumns : []),
+  ];
+  const unit = isRevenue && isComparable && experiment.currency ? ` (${experiment.currency})` : "";
   return (
     <div className="metric-results">
       <div className="row">
-        <h3>{METRIC_LABELS[metric]}</h3>
+        <h3>{METRIC_LABELS[metric] + unit}</h3>
         <span className="muted small">{METRIC_HINTS[metric]}</span>
         {metric === experiment.metric && <Badge tone="accent">Decides the verdict</Badge>}
         {metric === experiment.guardrail && <Badge>Guardrail</Badge>}
+        {!isComparable && <Badge tone="warning">Not comparable without rates</Badge>}
       </div>
       <Table label={METRIC_LABELS[metric]} columns={columns} rows={arms} rowKey={(arm) => arm.name} />
     </div>
   );
+}
+
+/** Returns a column for each currency in which the arms have sold, unless there is only one. */
+function currencyColumns(arms: ExperimentArm[], metric: "revenue" | "total_revenue"): Column<ExperimentArm>[] {
+  const currencies = new Set(arms.flatMap((arm) => (arm.by_currency ?? []).map((part) => part.currency)));
+  return [...currencies].map((currency) => ({
+    header: `Paid in ${formatCurrency(currency)}`,
+    kind: "number",
+    cell: (arm) => formatAmount(arm.by_currency?.find((part) => part.currency === currency)?.[metric] ?? 0),
+  }));
 }
 
 /** Shows the relative change where it has an interval, and otherwise the absolute one. Neither is shown without. */

@@ -21,8 +21,8 @@ export function DropZone({ isCompact, onFiles }: { isCompact: boolean; onFiles(f
       <div>
         <strong>{isCompact ? "Drop more files here" : "Drop files or a folder here"}</strong>
         <p className="muted">
-          Orders, events, items, stock or users, as CSV, JSON Lines, Parquet or a shop’s export, also .gz or .zst. You
-          see how each file is read before anything is stored.
+          Orders, events, items, stock or users, as CSV, a workbook, JSON Lines, Parquet or a shop’s export, also .zip,
+          .gz or .zst. You see how each file is read before anything is stored.
         </p>
       </div>
       <Button variant={isCompact ? "secondary" : "primary"} onClick={() => inputRef.current?.click()}>

@@ -1,28 +1,34 @@
 // One chosen file: its preview before the import, and its progress and outcome afterwards.
 
+import type { UploadOptions } from "@docent/client";
 import { ChevronDown, ChevronUp, X } from "lucide-react";
 import { useState } from "react";
 import { capitalize, formatBytes, formatCompact, pluralize } from "@/lib/format";
 import { Badge, ErrorNotice, IconButton, Notice, ApiText } from "@/ui";
+import { EarlierImport } from "./EarlierImport";
 import { FilePreview } from "./FilePreview";
 import { UrgentNotes } from "./ImportMessages";
-import { canImport, changeOptions, isUploading, type QueuedFile, removeFile, selectFile } from "./importQueue";
+import { canImport, changeOptions, isUploading, nameOf, type QueuedFile, removeFile, selectFile } from "./importQueue";
+import { OrderOptions, OrderQuestions, OrderSums } from "./OrderCheck";
 import { ReadingOptions } from "./ReadingOptions";
 import { UploadReport } from "./UploadReport";
 
 export function FileCard({ entry }: { entry: QueuedFile }) {
-  const { id, file, preview, previewError, upload } = entry;
+  const { id, preview, previewError, upload } = entry;
+  const name = nameOf(entry);
   const [chosenExpansion, setChosenExpansion] = useState<boolean>();
   const isSkipped = entry.skipReason !== undefined && !entry.isSelected;
   const isExpanded = chosenExpansion ?? (upload === undefined && !isSkipped);
+  const hasOpenQuestions = Boolean(preview?.orders?.questions.length);
+  const reading = { options: entry.options, onChange: (options: UploadOptions) => changeOptions(id, options) };
 
   return (
-    <section className="card" aria-label={file.name} aria-busy={entry.isPreviewing}>
+    <section className="card" aria-label={name} aria-busy={entry.isPreviewing}>
       <header className="file-header">
         <div className="checkbox">
           <input
             type="checkbox"
-            aria-label={`Import ${file.name}`}
+            aria-label={`Import ${name}`}
             checked={entry.isSelected && (canImport(entry) || upload !== undefined)}
             disabled={!canImport(entry) || isUploading(entry)}
             onChange={(event) => selectFile(id, event.target.checked)}
@@ -30,7 +36,7 @@ export function FileCard({ entry }: { entry: QueuedFile }) {
         </div>
         <div className="file-heading">
           <div className="row">
-            <h2>{file.name}</h2>
+            <h2>{name}</h2>
             <FileBadge entry={entry} isSkipped={isSkipped} />
           </div>
           <p className="muted small">{isSkipped ? <ApiText text={entry.skipReason ?? ""} /> : describeFile(entry)}</p>
@@ -38,24 +44,25 @@ export function FileCard({ entry }: { entry: QueuedFile }) {
         {preview && (
           <IconButton
             icon={isExpanded ? ChevronUp : ChevronDown}
-            label={`Preview of ${file.name}`}
+            label={`Preview of ${name}`}
             aria-expanded={isExpanded}
             onClick={() => setChosenExpansion(!isExpanded)}
           />
         )}
         <IconButton
           icon={X}
-          label={`Remove ${file.name} from this list`}
+          label={`Remove ${name} from this list`}
           disabled={isUploading(entry)}
           onClick={() => removeFile(id)}
         />
       </header>
       <div className="file-body stack">
-        {upload && <UploadReport file={file} upload={upload} />}
+        {upload && <UploadReport name={name} upload={upload} />}
         {previewError && <ErrorNotice error={previewError} />}
         {preview && isExpanded && (
           <>
-            {preview.problem && (
+            {upload === undefined && <EarlierImport entry={entry} />}
+            {preview.problem && !hasOpenQuestions && (
               <Notice
                 tone="warning"
                 title={preview.kind ? "This file cannot be imported yet" : "What does this file hold?"}
@@ -65,13 +72,13 @@ export function FileCard({ entry }: { entry: QueuedFile }) {
             )}
             <UrgentNotes notes={preview.notes} />
             <fieldset className="stack" disabled={isUploading(entry)}>
-              <ReadingOptions
-                preview={preview}
-                options={entry.options}
-                onChange={(options) => changeOptions(id, options)}
-              />
+              {entry.questions.length > 0 && <OrderQuestions questions={entry.questions} {...reading} />}
+              <ReadingOptions preview={preview} {...reading}>
+                {preview.orders && <OrderOptions summary={preview.orders} asked={entry.questions} {...reading} />}
+              </ReadingOptions>
             </fieldset>
-            <FilePreview fileName={file.name} preview={preview} />
+            {preview.orders && <OrderSums summary={preview.orders} checkedShare={entry.checkedShare} />}
+            <FilePreview fileName={name} preview={preview} />
           </>
         )}
       </div>
@@ -90,7 +97,7 @@ function FileBadge({ entry, isSkipped }: { entry: QueuedFile; isSkipped: boolean
   if (isSkipped) {
     return <Badge>Skipped</Badge>;
   }
-  return content && !entry.preview.problem ? (
+  return content && !entry.preview.problem && !entry.preview.orders?.questions.length ? (
     <Badge tone="accent">{capitalize(content)}</Badge>
   ) : (
     <Badge tone="warning">Needs your input</Badge>

@@ -4,7 +4,7 @@ import type { Event, ImportPreview, Item, User } from "@docent/client";
 import { formatCount, formatList, NO_VALUE, pluralize } from "@/lib/format";
 import { nameControls } from "@/lib/hints";
 import { Badge, type Column, Notice, Table } from "@/ui";
-import { formatAttributes, formatTimestamp } from "../values";
+import { formatAttributes, formatContext, formatTimestamp } from "../values";
 import { ImportMessages, RejectedLines } from "./ImportMessages";
 
 const SHOWN_ROWS = 5;
@@ -18,7 +18,7 @@ const EVENT_COLUMNS: Column<Event>[] = [
   {
     header: "Context",
     isSecondary: true,
-    cell: (event) => <span className="data-text">{formatAttributes(event.context)}</span>,
+    cell: (event) => <span className="data-text">{formatContext(event.context)}</span>,
   },
 ];
 

@@ -2,14 +2,12 @@
 
 import type { Import } from "@docent/client";
 import { useState } from "react";
-import { client } from "@/api/client";
 import { useIsAllowed } from "@/api/queries";
-import { usePolled } from "@/api/usePolled";
 import { formatCount, NO_VALUE } from "@/lib/format";
 import { useStore } from "@/lib/store";
 import { Age, Badge, Button, Card, type Column, Loaded, RelativeTime, Table } from "@/ui";
 import { type FileUpload, importQueue } from "./importQueue";
-import { UndoDialog } from "./UndoDialog";
+import { UndoDialog, useCanUndo, useImports } from "./UndoDialog";
 
 /** An import with its upload, if that ran in this tab. */
 type ImportRow = Import & { upload?: FileUpload };
@@ -26,10 +24,8 @@ const COLUMNS: Column<ImportRow>[] = [
 
 export function PastImports() {
   const isEnabled = useIsAllowed("list_imports");
-  // The role `catalog` alone cannot undo an upload, because that looks for its events.
-  const canReadEvents = useIsAllowed("export_events");
-  const canUndo = useIsAllowed("undo_import") && canReadEvents;
-  const history = usePolled(["imports"], (signal) => client.imports.list({ signal }), { isEnabled });
+  const canUndo = useCanUndo();
+  const history = useImports();
   const uploads = new Map(useStore(importQueue).map(({ upload }) => [upload?.progress?.import, upload]));
   const [runToUndo, setRunToUndo] = useState<Import>();
   if (!isEnabled || history.data?.imports.length === 0) {
@@ -59,7 +55,7 @@ export function PastImports() {
       <Loaded from={history}>
         {() => <Table label="Past imports" columns={columns} rows={rows} rowKey={(run) => run.number} pageSize={10} />}
       </Loaded>
-      {runToUndo && <UndoDialog run={runToUndo} allRuns={rows} onClose={() => setRunToUndo(undefined)} />}
+      {runToUndo && <UndoDialog run={runToUndo} onClose={() => setRunToUndo(undefined)} />}
     </Card>
   );
 }

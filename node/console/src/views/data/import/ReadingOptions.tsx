@@ -1,6 +1,7 @@
 // The form that corrects how a file is read: what it holds, which column is which, and its dialect.
 
 import type { UploadOptions } from "@docent/client";
+import type { ReactNode } from "react";
 import { Checkbox, SelectField } from "@/ui";
 import { ColumnMapping, type ReadingProps } from "./ColumnMapping";
 import { TextOption } from "./TextOption";
@@ -30,7 +31,8 @@ const TIMESTAMP_UNITS = [
   { value: "ns", label: "Nanoseconds" },
 ] as const;
 
-export function ReadingOptions({ preview, options, onChange }: ReadingProps) {
+/** `children` are further fields under “More options”. */
+export function ReadingOptions({ preview, options, onChange, children }: ReadingProps & { children?: ReactNode }) {
   return (
     <>
       <ColumnMapping preview={preview} options={options} onChange={onChange} />
@@ -43,7 +45,10 @@ export function ReadingOptions({ preview, options, onChange }: ReadingProps) {
       )}
       <details>
         <summary>More options</summary>
-        <DialectOptions preview={preview} options={options} onChange={onChange} />
+        <div className="stack">
+          <DialectOptions preview={preview} options={options} onChange={onChange} />
+          {children}
+        </div>
       </details>
     </>
   );

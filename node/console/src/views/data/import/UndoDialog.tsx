@@ -1,35 +1,46 @@
-// Undoes an import after a confirmation.
+// Undoes an import after showing what that would do, and then shows what it did.
 
 import type { Import, UndoCounts } from "@docent/client";
+import { useQuery } from "@tanstack/react-query";
 import { useRef, useState } from "react";
 import { client } from "@/api/client";
+import { useIsAllowed } from "@/api/queries";
+import { useAction } from "@/api/useAction";
+import { usePolled } from "@/api/usePolled";
 import { formatList, pluralize } from "@/lib/format";
-import { ActionDialog, Notice, showToast } from "@/ui";
+import { ApiText, Button, Dialog, ErrorNotice, Notice, showToast, type Tone } from "@/ui";
 import { forgetUpload } from "./importQueue";
 
-export function UndoDialog({ run, allRuns, onClose }: { run: Import; allRuns: Import[]; onClose(): void }) {
-  const [progress, setProgress] = useState<UndoCounts>();
-  const runningUndo = useRef<AbortController>(undefined);
-  // An event records only its first import. The duplicates of an unfinished import have not been counted.
-  const laterRuns = allRuns.filter((later) => later.number > run.number && !later.undone_ms);
-  const overlapping = laterRuns.filter((later) => later.duplicate > 0 || later.finished_ms == null);
+type UndoAccount = UndoCounts & { notes: string[] };
 
-  async function undo(): Promise<string> {
+export function useImports() {
+  const isEnabled = useIsAllowed("list_imports");
+  return usePolled(["imports"], (signal) => client.imports.list({ signal }), { isEnabled });
+}
+
+export function useCanUndo(): boolean {
+  // The role `catalog` alone cannot undo an upload, because that looks for its events.
+  const canReadEvents = useIsAllowed("export_events");
+  return useIsAllowed("undo_import") && canReadEvents;
+}
+
+export function UndoDialog({ run, onClose }: { run: Import; onClose(): void }) {
+  const [progress, setProgress] = useState<UndoAccount>();
+  const runningUndo = useRef<AbortController>(undefined);
+  const undo = useAction(runUndo);
+  const hasStarted = undo.isRunning || undo.result !== undefined || undo.error !== undefined;
+
+  async function runUndo(): Promise<UndoAccount> {
     runningUndo.current = new AbortController();
-    forgetUpload(run.number);
-    let counts!: UndoCounts;
+    let account!: UndoAccount;
     try {
-      for await (counts of client.imports.undo(run.number, { signal: runningUndo.current.signal })) {
-        setProgress(counts);
+      for await (account of client.imports.undo(run.number, { signal: runningUndo.current.signal })) {
+        setProgress(account);
       }
     } finally {
       runningUndo.current = undefined;
     }
-    if (counts.expired_items > 0) {
-      const items = pluralize(counts.expired_items, "item");
-      throw new Error(`${items} cannot be reverted after so many later imports; everything else is undone`);
-    }
-    return `Import ${run.number} is undone: ${describeCounts(counts)}.`;
+    return account;
   }
 
   function close() {
@@ -37,43 +48,90 @@ export function UndoDialog({ run, allRuns, onClose }: { run: Import; allRuns: Im
       runningUndo.current.abort();
       showToast(`Import ${run.number} is only partly undone. Undo it again for the rest.`, "warning");
     }
+    if (hasStarted) {
+      forgetUpload(run.number);
+    }
     onClose();
   }
 
+  if (undo.result !== undefined) {
+    const isComplete = undo.result.expired_items === 0;
+    return (
+      <Dialog key="done" title={`Import ${run.number} is ${isComplete ? "undone" : "partly undone"}`} onClose={close}>
+        <Account tone={isComplete ? "good" : "warning"} title="What the undo did" account={undo.result} />
+        <div className="row end">
+          <Button variant="primary" onClick={close}>
+            Done
+          </Button>
+        </div>
+      </Dialog>
+    );
+  }
   return (
-    <ActionDialog
-      title={`Undo import ${run.number}?`}
-      confirmLabel="Undo import"
-      isDangerous
-      onConfirm={undo}
-      onClose={close}
-    >
+    <Dialog key="question" title={`Undo import ${run.number}?`} onClose={close}>
       <strong className="data-text">{run.source}</strong>
       <p>
-        This deletes the events and items that the import added, and reverts its changes to other items. You can import
-        the file again afterwards. Models keep what they have learned until you train again.
+        This deletes what the import added, and restores the orders, items and settings of the schema that it changed.
+        You can import the file again afterwards. Models keep what they have learned until you train again.
       </p>
-      {run.finished_ms == null && (
-        <Notice tone="warning">This import has not finished. If it is still running elsewhere, stop it first.</Notice>
-      )}
-      {overlapping.length > 0 && (
-        <Notice tone="warning">
-          Later imports may have skipped some of these events as duplicates. To keep those, repeat no.{" "}
-          {formatList(overlapping.map(({ number }) => number))} afterwards.
-        </Notice>
-      )}
-      {progress && <Notice tone="neutral">So far: {describeCounts(progress)}.</Notice>}
-    </ActionDialog>
+      {!hasStarted && <DryRun number={run.number} />}
+      {progress && <Account tone="neutral" title="So far" account={progress} />}
+      {undo.error && <ErrorNotice error={undo.error} />}
+      <div className="row end">
+        <Button onClick={close}>Cancel</Button>
+        <Button variant="danger" isBusy={undo.isRunning} onClick={() => undo.run()}>
+          Undo import
+        </Button>
+      </div>
+    </Dialog>
   );
 }
 
-function describeCounts(counts: UndoCounts): string {
-  const parts = [`${pluralize(counts.deleted_events, "event")} and ${pluralize(counts.deleted_items, "item")} deleted`];
-  if (counts.reverted_items > 0) {
-    parts.push(`${pluralize(counts.reverted_items, "item")} reverted`);
+/** The count ends when this is no longer shown. */
+function DryRun({ number }: { number: number }) {
+  async function count({ signal }: { signal: AbortSignal }): Promise<UndoAccount> {
+    let account!: UndoAccount;
+    for await (account of client.imports.undo(number, { dryRun: true, signal }));
+    return account;
   }
-  if (counts.changed_items > 0) {
-    parts.push(`${pluralize(counts.changed_items, "item")} left with later changes`);
+
+  const { data, error } = useQuery({ queryKey: ["undo", number], queryFn: count, gcTime: 0, staleTime: Infinity });
+  if (error) {
+    return <ErrorNotice error={error} />;
   }
-  return parts.join(", ");
+  if (data === undefined) {
+    return <Notice tone="neutral">Counting what the undo would change…</Notice>;
+  }
+  return <Account tone="neutral" title="What the undo would do" account={data} />;
+}
+
+function Account({ tone, title, account }: { tone: Tone; title: string; account: UndoAccount }) {
+  return (
+    <Notice tone={tone} title={title}>
+      <ul className="import-notes">
+        {describeCounts(account).map((line) => (
+          <li key={line}>{line}.</li>
+        ))}
+        {account.notes.map((note) => (
+          <li key={note}>
+            <ApiText text={note} />
+          </li>
+        ))}
+      </ul>
+    </Notice>
+  );
+}
+
+function describeCounts(counts: UndoCounts): string[] {
+  const outcomes = [
+    { count: counts.restored_orders, noun: "order", outcome: "restored" },
+    { count: counts.restored_events, noun: "event", outcome: "restored" },
+    { count: counts.kept_events, noun: "event", outcome: "kept, because another import has the same" },
+    { count: counts.reverted_items, noun: "item", outcome: "reverted" },
+    { count: counts.changed_items, noun: "item", outcome: "left with later changes" },
+    { count: counts.expired_items, noun: "item", outcome: "not reverted, because too many imports came later" },
+  ];
+  const deleted = formatList([pluralize(counts.deleted_events, "event"), pluralize(counts.deleted_items, "item")]);
+  const others = outcomes.filter(({ count }) => count > 0);
+  return [`${deleted} deleted`, ...others.map(({ count, noun, outcome }) => `${pluralize(count, noun)} ${outcome}`)];
 }

@@ -14,7 +14,7 @@ const STATES: Record<FileUpload["state"], { label: string; tone: Tone }> = {
   failed: { label: "Failed", tone: "danger" },
 };
 
-export function UploadReport({ file, upload }: { file: File; upload: FileUpload }) {
+export function UploadReport({ name, upload }: { name: string; upload: FileUpload }) {
   const { state, progress } = upload;
   const share = (progress?.percent_done ?? 0) / 100;
   const rejectedCount = progress?.counts.rejected ?? 0;
@@ -28,7 +28,7 @@ export function UploadReport({ file, upload }: { file: File; upload: FileUpload 
           </span>
           <span className="muted">{formatPercent(share)}</span>
         </div>
-        <ProgressBar share={share} label={`Import of ${file.name}`} tone={STATES[state].tone} />
+        <ProgressBar share={share} label={`Import of ${name}`} tone={STATES[state].tone} />
       </div>
       {upload.error && <ErrorNotice error={upload.error} />}
       {(state === "stopped" || state === "failed") && progress && (

@@ -75,7 +75,11 @@ export function DaysCard({ scope, figures }: ResultCardProps) {
 
 function DaysChart({ rows, figure: { label, read, readShop, format } }: { rows: ResultRow[]; figure: Figure }) {
   const series: ChartSeries[] = [
-    { label: readShop ? `Attributed ${label.toLowerCase()}` : label, isFilled: true, values: rows.map(read) },
+    {
+      label: readShop ? `Attributed ${label.charAt(0).toLowerCase()}${label.slice(1)}` : label,
+      isFilled: true,
+      values: rows.map(read),
+    },
   ];
   if (readShop) {
     series.push({ label: "Whole shop", color: "series-5", values: rows.map(readShop) });

@@ -1,10 +1,10 @@
 // The totals of a period, and what they can and cannot tell.
 
 import type { ResultRow } from "@docent/client";
-import { formatCompact, formatCount, formatPercent } from "@/lib/format";
+import { formatAmount, formatCompact, formatCount, formatPercent } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import { ApiText, Stat } from "@/ui";
-import { clickRate, type Figure, formatAmount, ORDERS, REVENUE } from "./figures";
+import { clickRate, type Figure, ORDERS } from "./figures";
 
 /** Longer numbers do not fit into a tile. The tables have the exact ones. */
 const MAX_AMOUNT_WITH_CENTS = 10_000;
@@ -13,20 +13,21 @@ const MAX_EXACT_TOTAL = 1_000_000;
 interface ResultTotalsProps {
   total: ResultRow;
   figures: Figure[];
-  currency: string | null;
 }
 
-export function ResultTotals({ total, figures, currency }: ResultTotalsProps) {
+export function ResultTotals({ total, figures }: ResultTotalsProps) {
   const rate = clickRate(total);
+  const revenues = figures.filter((figure) => figure.currency !== undefined).reverse();
   return (
     <div className="columns narrow results-totals">
-      {figures.includes(REVENUE) && (
+      {revenues.map(({ label, currency, read, readShop }) => (
         <Stat
+          key={label}
           label={currency ? `Attributed revenue (${currency})` : "Attributed revenue"}
-          value={formatRevenue(total.revenue)}
-          detail={describeShare(total.revenue, total.shop_revenue, formatRevenue)}
+          value={formatRevenue(read(total) ?? 0)}
+          detail={describeShare(read(total) ?? 0, readShop?.(total) ?? 0, formatRevenue)}
         />
-      )}
+      ))}
       {figures.includes(ORDERS) && (
         <Stat
           label="Attributed orders"

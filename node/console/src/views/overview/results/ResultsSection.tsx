@@ -7,6 +7,7 @@ import { useState } from "react";
 import { pluralize } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import { Age, Button, Card, type Choice, EmptyState, LinkButton, Loaded, SelectField, TextField } from "@/ui";
+import { CurrenciesCard } from "./CurrenciesCard";
 import { chooseFigures, ORDERS } from "./figures";
 import { DaysCard, ItemsCard, ScenariosCard } from "./ResultCards";
 import { Attribution, ResultTotals } from "./ResultTotals";
@@ -105,12 +106,13 @@ function ResultsContent({ report, scope }: { report: ResultsReport; scope: Resul
       </>
     );
   }
-  const figures = chooseFigures(total);
+  const figures = chooseFigures(report);
   return (
     <>
-      <ResultTotals total={total} figures={figures} currency={report.currency ?? null} />
+      <ResultTotals total={total} figures={figures} />
       <WarningsNotice warnings={warnings} />
       <Attribution notes={[...notes, ...report.attribution]} hasOrders={figures.includes(ORDERS)} />
+      <CurrenciesCard report={report} />
       <ScenariosCard scope={scope} figures={figures} rows={rows} />
       {scope.from !== scope.to && <DaysCard scope={scope} figures={figures} />}
       <ItemsCard scope={scope} figures={figures} />

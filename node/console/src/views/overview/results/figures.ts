@@ -1,7 +1,7 @@
 // The figures of the results: which of them suit a site, and how each is read and shown.
 
-import type { ResultRow } from "@docent/client";
-import { formatPercent, NO_VALUE } from "@/lib/format";
+import type { ResultRow, ResultsReport } from "@docent/client";
+import { formatAmount, formatCurrency, formatPercent, NO_VALUE } from "@/lib/format";
 import type { Column } from "@/ui";
 
 export interface Figure {
@@ -11,18 +11,16 @@ export interface Figure {
   /** Reads the same figure for the whole shop. */
   readShop?(row: ResultRow): number;
   format(value: number): string;
+  /** Set for revenue. It is null for amounts that state no currency. */
+  currency?: string | null;
 }
+
+type ReportTotals = Pick<ResultsReport, "total" | "currency" | "converted_currencies">;
 
 const FIGURES_ON_PHONE = 3;
 
 // The ticks of an axis may lie between whole numbers, so counts are not rounded.
 const formatNumber = new Intl.NumberFormat("en-US").format;
-
-/** Formats revenue, as in "1,234.50". The totals name the currency. */
-export const formatAmount = new Intl.NumberFormat("en-US", {
-  minimumFractionDigits: 2,
-  maximumFractionDigits: 2,
-}).format;
 
 export const LISTS: Figure = { label: "Lists", read: (row) => row.lists ?? null, format: formatNumber };
 const IMPRESSIONS: Figure = { label: "Impressions", read: (row) => row.impressions, format: formatNumber };
@@ -34,7 +32,7 @@ export const ORDERS: Figure = {
   readShop: (row) => row.shop_orders,
   format: formatNumber,
 };
-export const REVENUE: Figure = {
+const REVENUE: Figure = {
   label: "Revenue",
   read: (row) => row.revenue,
   readShop: (row) => row.shop_revenue,
@@ -47,15 +45,37 @@ export function clickRate({ clicks, impressions }: ResultRow): number | null {
 }
 
 /** Returns the figures that a site has, with the most important last. A site that sells nothing ends with clicks. */
-export function chooseFigures(total: ResultRow): Figure[] {
+export function chooseFigures(report: ReportTotals): Figure[] {
+  const { total, currency = null } = report;
+  const otherCurrencies = findCurrenciesApart(report);
   const figures = [LISTS, IMPRESSIONS, CLICK_RATE, CLICKS];
   if (total.shop_orders > 0 || total.orders > 0) {
     figures.push(ORDERS);
   }
+  figures.push(...otherCurrencies.map(revenueIn));
   if (total.shop_revenue !== 0 || total.revenue !== 0) {
-    figures.push(REVENUE);
+    const label = otherCurrencies.length > 0 ? `Revenue (${formatCurrency(currency)})` : REVENUE.label;
+    figures.push({ ...REVENUE, label, currency });
   }
   return figures;
+}
+
+/** Returns the currencies whose amounts are not in `revenue`. */
+export function findCurrenciesApart({ total, currency, converted_currencies = [] }: ReportTotals): (string | null)[] {
+  const included = [currency ?? null, ...converted_currencies];
+  return (total.by_currency ?? []).map((part) => part.currency ?? null).filter((code) => !included.includes(code));
+}
+
+/** Returns the revenue in a currency that has no rate, and is therefore not in `revenue`. */
+function revenueIn(currency: string | null): Figure {
+  const find = (row: ResultRow) => row.by_currency?.find((part) => (part.currency ?? null) === currency);
+  return {
+    label: `Revenue (${formatCurrency(currency)})`,
+    read: (row) => find(row)?.revenue ?? 0,
+    readShop: (row) => find(row)?.shop_revenue ?? 0,
+    format: formatAmount,
+    currency,
+  };
 }
 
 /** Returns a column for each figure. A phone shows only the last ones. */

@@ -1,6 +1,5 @@
 //! Reads flags and lists in the forms in which spreadsheets, databases and data frames write them.
 
-pub use crate::numbers::parse_price;
 use docent_types::limits::MAX_ATTRIBUTE_BYTES;
 use serde_json::Value;
 
@@ -202,7 +201,7 @@ mod tests {
         fn no_text_panics_or_hangs_a_reader(text in r#"[\[\]{}'",:\\ a01.\-€$ux]{0,24}"#) {
             parse_list(&text);
             parse_list(&format!("[{text}]"));
-            parse_price(&text);
+            crate::numbers::parse_price(&text);
             let _ = crate::numbers::NumberFormat::Varied.parse_amount(&text);
         }
     }

@@ -180,11 +180,6 @@ impl ColumnFormats {
         self.numbers(name).ok().filter(|format| matches!(format, NumberFormat::Comma | NumberFormat::Point))
     }
 
-    /// Returns true if [`ColumnFormats::numbers_with_commas`] finds a decimal comma.
-    pub fn has_decimal_commas(&self, name: &str) -> bool {
-        self.numbers_with_commas(name) == Some(NumberFormat::Comma)
-    }
-
     fn settle_numbers(&self, sample: &SampledRows, index: usize, cells: &[SampledCell<'_>]) -> NumberFormat {
         if let Some(format) = vote_on_numbers(cells) {
             return format;
@@ -328,24 +323,10 @@ impl ColumnFormats {
         Some(table)
     }
 
-    /// Reads the sample. Failures and bad rows are left for the import to report.
     fn read_sample(&self) -> Option<SampledRows> {
         let mut table = self.open_table()?;
-        let mut sample = SampledRows { delimiter: table.delimiter().to_owned(), ..SampledRows::default() };
-        let mut bytes = 0;
-        for row_count in 1.. {
-            let Ok(Some(row)) = table.next_row() else { break };
-            if let Ok(cells) = row.record {
-                bytes += cells.iter().map(|cell| size_of::<String>() + cell.len()).sum::<usize>();
-                sample.rows.push((row.line, cells));
-            }
-            if row_count == MAX_SAMPLE_ROWS || bytes >= MAX_SAMPLE_BYTES {
-                sample.is_partial = true;
-                break;
-            }
-        }
-        sample.names = table.names;
-        Some(sample)
+        let (rows, is_partial) = table.read_sample(MAX_SAMPLE_ROWS, MAX_SAMPLE_BYTES);
+        Some(SampledRows { rows, is_partial, delimiter: table.delimiter().to_owned(), names: table.names })
     }
 
     /// Returns what `judge` says about the first cell of a column that it has an answer for, also beyond the sample.

@@ -8,7 +8,7 @@ use crate::outcome::parse_verdict;
 use crate::parquet::unreadable_reason;
 use crate::row::RejectReason;
 use crate::table::is_missing;
-use crate::time::TimestampParser;
+use crate::time::{ParsedTime, TimePrecision, TimestampParser};
 use docent_proto::v1::Event;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -17,6 +17,9 @@ use std::collections::BTreeMap;
 pub(crate) const ITEM_ID: usize = 2;
 pub(crate) const VALUE: usize = 4;
 pub(crate) const OUTCOME: usize = 5;
+
+/// In the context of an event that is not complete yet, this says that its time is a wall clock.
+pub(crate) const LOCAL_TIME_MARK: &str = "docent.local_time";
 
 /// What a record has for one field.
 #[derive(Debug)]
@@ -53,17 +56,22 @@ pub(crate) fn read_event(
     let session_id = session_id.take_id("session_id")?.unwrap_or_default();
     let user_id = user_id.take_id("user_id")?.or_else(|| (!session_id.is_empty()).then(String::new));
     let missing = |field: &str| RejectReason::for_field(field, format!("{field} is missing"));
+    let time = timestamp.time(times).map_err(|message| RejectReason::for_field("timestamp", message))?;
+    let mut context = context.take_context()?;
+    if times.zone.is_some() && time.is_some_and(|time| !time.has_zone && time.precision != TimePrecision::Day) {
+        context.insert(LOCAL_TIME_MARK.to_owned(), String::new());
+    }
     Ok(Event {
         user_id: user_id.ok_or_else(|| missing("user_id"))?,
         event_id: event_id.take_id("event_id")?.unwrap_or_default(),
         item_id: item_id.take_id("item_id")?.ok_or_else(|| missing("item_id"))?,
         r#type: kind.take_id("type")?.unwrap_or_default(),
         value: value.number(numbers).map_err(|message| RejectReason::for_field("value", message))?,
-        timestamp_ms: timestamp.time(times).map_err(|message| RejectReason::for_field("timestamp", message))?,
+        timestamp_ms: time.and_then(ParsedTime::ms_if_set),
         session_id,
         recommendation_id: recommendation_id.take_id("recommendation_id")?.unwrap_or_default(),
         position: position.position().map_err(|message| RejectReason::for_field("position", message))?,
-        context: context.take_context()?,
+        context,
         import: 0,
     })
 }
@@ -106,15 +114,17 @@ impl Cell<'_> {
         }
     }
 
-    fn time(&self, parser: &TimestampParser) -> Result<Option<i64>, String> {
+    fn time(&self, parser: &TimestampParser) -> Result<Option<ParsedTime>, String> {
         match self.content() {
             Ok("") => Ok(None),
-            Ok(text) => parser.parse_if_set(text),
-            Err(Value::Number(number)) if !parser.formats.is_empty() => parser.parse_if_set(&number.to_string()),
+            Ok(text) => parser.parse_time(text).map(Some),
+            Err(Value::Number(number)) if !parser.formats.is_empty() => {
+                parser.parse_time(&number.to_string()).map(Some)
+            }
             Err(value) => {
                 let number =
                     value.as_f64().ok_or_else(|| json::type_problem("a time or a number since 1970", value))?;
-                Ok(parser.parse_numeric(number)?.ms_if_set())
+                parser.parse_numeric(number).map(Some)
             }
         }
     }

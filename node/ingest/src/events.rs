@@ -5,6 +5,7 @@ use crate::column_formats::ColumnFormats;
 use crate::columns;
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
+use crate::event_cells::LOCAL_TIME_MARK;
 use crate::event_keys::{EventKeys, EventRecord};
 use crate::file::InputFile;
 use crate::ga4::{self, VisitorLinks};
@@ -23,6 +24,7 @@ use docent_types::currency::CURRENCY_KEY;
 use docent_types::id::user_or_visitor;
 use docent_types::legacy::reserved_keys::UNDATED_KEY;
 use docent_types::limits::MAX_CONTEXT_ENTRIES;
+use docent_types::order::OrderTime;
 use docent_types::schema::{INTERACTION, RATING};
 use serde_json::Value;
 use std::collections::{HashMap, VecDeque};
@@ -77,8 +79,13 @@ impl EventDefaults {
         if event.r#type.is_empty() {
             event.r#type = self.default_type(is_rating, event.value.is_some(), warnings).to_owned();
         }
+        // The id is derived from the wall clock, so that naming the zone later stores nothing twice.
+        let zone = self.timestamp_parser.zone.as_ref().filter(|_| event.context.remove(LOCAL_TIME_MARK).is_some());
         if event.event_id.is_empty() {
             event.event_id = derive_event_id(event, is_rating || event.r#type == RATING);
+        }
+        if let Some((zone, wall_ms)) = zone.zip(event.timestamp_ms) {
+            event.timestamp_ms = Some(OrderTime::Local { wall_ms, offset_minutes: 0 }.in_zone(zone).timestamp_ms());
         }
         if event.timestamp_ms.is_none() {
             event.timestamp_ms = Some(self.timestamp_ms.unwrap_or(fallback_time_ms));

@@ -2,8 +2,9 @@
 
 use crate::cells::parse_flag;
 use crate::messages::shorten_quote;
+use crate::names::simplify;
 use crate::row::RejectReason;
-use crate::table::{is_missing, simplify};
+use crate::table::is_missing;
 use crate::time::parse_date;
 use docent_proto::v1::Event;
 

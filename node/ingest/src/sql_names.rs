@@ -4,8 +4,8 @@ use crate::file_system::file_name;
 use std::path::Path;
 
 /// The endings that are no part of a table's name, from the outermost.
-const FILE_ENDINGS: [&str; 10] =
-    [".gz", ".zst", ".jsonl", ".ndjson", ".json", ".parquet", ".csv", ".tsv", ".txt", ".dat"];
+const FILE_ENDINGS: [&str; 11] =
+    [".zip", ".gz", ".zst", ".jsonl", ".ndjson", ".json", ".parquet", ".csv", ".tsv", ".txt", ".dat"];
 /// The keywords of SQLite that cannot stand for a name everywhere.
 const RESERVED_WORDS: &str = "add all alter and as autoincrement between case cast check collate commit constraint \
     create cross current_date current_time current_timestamp default deferrable delete distinct drop else escape \
@@ -16,7 +16,7 @@ const RESERVED_WORDS: &str = "add all alter and as autoincrement between case ca
 /// Returns the name of the table of a file or folder: `Order_Details` for `dump/Order Details.csv.gz`.
 pub fn table_name(path: &Path) -> String {
     let mut name = file_name(path);
-    for ending in FILE_ENDINGS {
+    for ending in FILE_ENDINGS.into_iter().chain(docent_unpack::WORKBOOK_ENDINGS) {
         if name.to_ascii_lowercase().ends_with(ending) {
             name.truncate(name.len() - ending.len());
         }
@@ -40,7 +40,7 @@ pub(crate) fn quote_text(text: &str) -> String {
 /// Returns true for a name such as `book_id` or `ISBN13`, whose values identify something and are no amounts.
 pub fn is_key_name(name: &str) -> bool {
     const ENDINGS: &str = "id key code number no nr sku isbn isbn13 asin ean gtin upc slug handle url";
-    let name = crate::table::simplify(name);
+    let name = crate::names::simplify(name);
     !name.ends_with("paid") && ENDINGS.split(' ').any(|ending| name.ends_with(ending))
 }
 

@@ -5,7 +5,6 @@ use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::{InputFile, PartitionColumn};
 use crate::json::{self, JsonObject};
-pub(crate) use crate::names::simplify;
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::ObjectReader;
 use crate::parquet::unreadable_reason;
@@ -104,6 +103,23 @@ impl TableReader {
                 Ok(Some(SourceRow { line, record: record.and_then(|object| self.record_cells(object)) }))
             }
         }
+    }
+
+    /// Reads the next rows with their lines, and says whether it stopped at a limit. Failures and bad rows are left for
+    /// the import to report.
+    pub(crate) fn read_sample(&mut self, max_rows: usize, max_bytes: usize) -> (Vec<(u64, Vec<String>)>, bool) {
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        for _ in 0..max_rows {
+            let Ok(Some(row)) = self.next_row() else { return (rows, false) };
+            let Ok(cells) = row.record else { continue };
+            bytes += cells.iter().map(|cell| size_of::<String>() + cell.len()).sum::<usize>();
+            rows.push((row.line, cells));
+            if bytes >= max_bytes {
+                break;
+            }
+        }
+        (rows, true)
     }
 
     fn record_cells(&mut self, object: JsonObject) -> Result<Vec<String>, RejectReason> {

@@ -127,8 +127,10 @@ impl RowJudge {
             let mut others = row[first + 1..].iter().filter(|cell| is_filled(cell)).peekable();
             let has_only_numbers =
                 others.peek().is_some() && others.all(|cell| is_number(cell) || is_formula_error(cell));
-            let is_totals = has_only_numbers && (filled_count(row) < self.sums.len() || is_last()?);
-            return Ok(if is_totals { RowRole::Totals } else { RowRole::Record });
+            if has_only_numbers {
+                let is_totals = filled_count(row) < self.sums.len() || is_last()?;
+                return Ok(if is_totals { RowRole::Totals } else { RowRole::Record });
+            }
         }
         let role = if self.has_sums(row, first) {
             RowRole::Totals
@@ -143,24 +145,26 @@ impl RowJudge {
         Ok(if is_last()? { role } else { RowRole::Record })
     }
 
-    /// Returns true if the row has the sums of the rows above, and lacks something that all of them have.
+    /// Returns true if the row has the sums of the rows above, and either says so or lacks something that all of them have.
     fn has_sums(&self, row: &[String], first: usize) -> bool {
         if !(2..=MAX_SUMMED_ROWS).contains(&self.record_count) {
             return false;
         }
-        let mut cells = row.iter().zip(&self.sums);
-        if !cells.any(|(cell, column)| !column.has_gap && !is_filled(cell)) {
+        let is_labelled = row[first].split([' ', '(']).next().is_some_and(is_total_label);
+        if !is_labelled && !row.iter().zip(&self.sums).any(|(cell, column)| !column.has_gap && !is_filled(cell)) {
             return false;
         }
         let has_label = !is_number(&row[first]);
-        let mut numbers =
-            row.iter().zip(&self.sums).skip(first + usize::from(has_label)).filter(|(cell, _)| is_filled(cell));
+        let cells = row.iter().zip(&self.sums).skip(first + usize::from(has_label));
+        let mut numbers = cells.filter(|(cell, _)| if is_labelled { is_number(cell) } else { is_filled(cell) });
         let is_sum = |(cell, column): (&String, &ColumnSum)| {
             let number = NumberFormat::Unknown.parse::<f64>(cell).ok();
             number.zip(column.sum).is_some_and(|(number, sum)| sum != 0.0 && (number - sum).abs() < 0.006)
         };
         // The sum of two small counts may well be the count of a third record.
-        (!has_label || self.record_count > 2) && numbers.next().is_some_and(is_sum) && numbers.all(is_sum)
+        (is_labelled || !has_label || self.record_count > 2)
+            && numbers.next().is_some_and(is_sum)
+            && numbers.all(is_sum)
     }
 
     fn add_to_sums(&mut self, row: &[String]) {

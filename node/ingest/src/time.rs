@@ -157,6 +157,8 @@ pub struct TimestampParser {
     /// Formats in `strptime` syntax, which are tried in order before all built-in formats.
     pub formats: Vec<String>,
     pub column: TimeFormat,
+    /// The zone in which events are dated whose time of day states none. The parser itself does not apply it.
+    pub zone: Option<jiff::tz::TimeZone>,
 }
 
 impl TimestampParser {

@@ -258,6 +258,8 @@ fn only_what_is_no_record_is_left_out() {
         (format!("{table}\u{feff}{table}"), 6),
         (format!("{table}Yhteensä,,7\n"), 3),
         (format!("{table},,7\n"), 3),
+        (format!("{table}TOTAL (3 rows),all items,7\n"), 3),
+        (format!("{table}Total Recall,d,1\n"), 4),
         (format!("{table}Total,,#DIV/0!\n"), 3),
         (format!("{table}u, \"d,e\" , 7\n"), 4),
         (format!("{table}total,5,1\nu,d,1\n"), 5),

@@ -9,9 +9,9 @@ use crate::consent_columns::is_consent_column;
 use crate::events::EventDefaults;
 use crate::item_lists::CSV_EVENT_FIELDS;
 use crate::messages::shorten_quote;
+use crate::names::simplify;
 use crate::outcome::{NEGATIVE_STEMS, has_stem, parse_outcome};
 use crate::plausibility::{AlternativeIds, DoubtfulReading, ReadingCorrection};
-use crate::table::simplify;
 use docent_types::schema::Schema;
 use std::collections::{BTreeSet, HashSet};
 

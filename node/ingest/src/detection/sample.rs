@@ -6,10 +6,11 @@ use crate::columns::{self, FieldSynonyms};
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
+use crate::names::simplify;
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::reject_json_document;
 use crate::sql_names::quote_name;
-use crate::table::{TableReader, is_missing, simplify};
+use crate::table::{TableReader, is_missing};
 use docent_api::uploads::UploadFormat;
 use std::collections::HashSet;
 
@@ -80,18 +81,7 @@ impl TableSample {
         max_rows: usize,
         max_bytes: usize,
     ) -> Result<TableSample> {
-        let mut rows = Vec::new();
-        let mut bytes = 0;
-        for _ in 0..max_rows {
-            let Ok(Some(row)) = reader.next_row() else { break };
-            let Ok(cells) = row.record else { continue };
-            bytes += cells.iter().map(|cell| size_of::<String>() + cell.len()).sum::<usize>();
-            rows.push(cells);
-            if bytes >= max_bytes {
-                break;
-            }
-        }
-
+        let rows = reader.read_sample(max_rows, max_bytes).0.into_iter().map(|(_, cells)| cells).collect();
         let mut names = std::mem::take(&mut reader.names);
         let given = ReadingPlan::from_map(&dialect.map);
         for (name, _) in &given.constants {
@@ -158,7 +148,7 @@ impl TableSample {
     pub(super) fn synonyms_of(&self, fields: &[FieldSynonyms], field: &str) -> Vec<usize> {
         let Some((_, synonyms)) = fields.iter().find(|(name, _)| *name == field) else { return Vec::new() };
         let names: Vec<String> = self.names.iter().map(|name| columns::normalize_name(name)).collect();
-        synonyms.iter().copied().flatten().filter_map(|wanted| names.iter().position(|name| name == wanted)).collect()
+        crate::names::each(synonyms).filter_map(|wanted| names.iter().position(|name| name == wanted)).collect()
     }
 
     /// Returns true if a source would find a column for `field` without a plan.

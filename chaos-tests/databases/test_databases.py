@@ -166,6 +166,8 @@ class PostgresTests(unittest.TestCase):
             self.assertEqual(shown_items(cluster), sorted(self.server.sql(ITEMS)))
             in_bogota_ms = stored("timestamp")[9]
             poll()
+            self.assertEqual(stored("timestamp")[9], in_bogota_ms)
+            poll("--time-zone=UTC")
             self.assertEqual(in_bogota_ms - stored("timestamp")[9], 5 * 3_600_000)
             poll(events=orders.replace("WHERE", "WHERE id = 12 AND"))
             self.assertEqual(cluster.run_cli("status").count("follows "), 1)
@@ -189,6 +191,36 @@ class PostgresTests(unittest.TestCase):
             self.run_import(cluster, f"--items-query=SELECT {self.binary_id} AS item_id, 'Cup' AS title")
             self.assertEqual(cluster.call("GET", f"/v1/items/{'ff' * 16}")["title"], "Cup")
 
+    def test_a_reconciliation_removes_a_keyed_row_that_was_deleted_or_has_another_user(self) -> None:
+        self.server.sql("""
+            DROP TABLE IF EXISTS wishes;
+            CREATE TABLE wishes (id int, owner varchar(9), product varchar(9));
+            INSERT INTO wishes VALUES (1, 'ann', 'a'), (2, 'ann', 'b'), (3, 'ann', 'c')""")
+        wishes = "SELECT id AS event_id, owner AS user_id, product AS item_id, 'add_to_wishlist' AS type FROM wishes"
+        with start_cluster() as cluster:
+            cluster.write_file("password", PASSWORD)
+
+            def poll() -> list[tuple[str, str]]:
+                flags = ("--once", "--password-file=password", f"--events-query={wishes}")
+                cluster.run_cli("connect", "database", self.server.url, *flags)
+                return sorted((event["user_id"], event["item_id"]) for event in export(cluster, "events"))
+
+            self.assertEqual(poll(), [("ann", "a"), ("ann", "b"), ("ann", "c")])
+            self.server.sql("DELETE FROM wishes WHERE id = 1; UPDATE wishes SET owner = 'bob' WHERE id = 2")
+            self.assertEqual(poll(), [("ann", "c"), ("bob", "b")])
+            self.server.sql("UPDATE wishes SET owner = 'ann'")
+            self.assertEqual(poll(), [("ann", "b"), ("ann", "c")])
+
+    def test_a_connector_holds_back_the_orders_of_an_unknown_status_until_the_schema_explains_it(self) -> None:
+        self.server.sql("""
+            INSERT INTO order_lines
+            VALUES (1, 1, 1, 1, 1, 'paid', '2026-01-01'), (2, 2, 2, 2, 1, 'ready', '2026-01-01')""")
+        with start_cluster() as cluster, Connector(cluster, self.server, *QUERIES):
+            wait_until("the status names the problem", lambda: "holds back" in cluster.run_cli("status"))
+            self.assertEqual([event["session_id"] for event in export(cluster, "events")], ["1"])
+            cluster.call("PUT", "/v1/schema", cluster.call("GET", "/v1/schema") | {"order_statuses": {"Ready": "sale"}})
+            wait_until("the second order is stored", lambda: len(export(cluster, "events")) == 2)
+
     def test_an_import_verifies_tls_cannot_write_and_stores_nothing_of_a_failed_query(self) -> None:
         title = 'Thé "vert", 🍵'
         self.server.sql(f"CREATE SEQUENCE counter; UPDATE products SET name = '{title}', price = NULL WHERE id = 1")
@@ -208,10 +240,8 @@ class PostgresTests(unittest.TestCase):
             self.run_import(cluster, *QUERIES, "--dry-run", parameters="?sslmode=require")
             by_other_name = self.server.url.replace("127.0.0.1", "localhost") + "?sslmode=verify-ca&sslrootcert="
             dry_run = ["import", "database", "--password-file=password", "--dry-run", *QUERIES]
-            is_postgres = self.server.url.startswith("postgres")
-            if is_postgres:
-                cluster.run_cli(*dry_run, f"{by_other_name}{self.server.directory}/ca.pem")
-            with self.assertRaisesRegex(RuntimeError, "UnknownIssuer" if is_postgres else "only with PostgreSQL"):
+            cluster.run_cli(*dry_run, f"{by_other_name}{self.server.directory}/ca.pem")
+            with self.assertRaisesRegex(RuntimeError, "UnknownIssuer"):
                 cluster.run_cli(*dry_run, f"{by_other_name}/etc/ssl/certs/ca-certificates.crt")
             self.assertEqual(export(cluster, "items"), [])
 
@@ -237,6 +267,22 @@ class MariadbTests(PostgresTests):
     local_time_type = "datetime"
     binary_id = "CAST(unhex(repeat('ff', 16)) AS binary(16))"
     two_categories = "JSON_ARRAY('green', 'loose')"
+
+    def test_a_certificate_of_version_1_is_verified(self) -> None:
+        with start_database(MariadbServer) as server, start_cluster() as cluster:
+            for words in [
+                "req -new -key server.key -subj /CN=localhost -out request",
+                "x509 -req -in request -CA ca.pem -CAkey ca.key -set_serial 1 -out server.pem",
+            ]:
+                server.run_tool(["openssl", *words.split()])
+            server.sql("FLUSH SSL")
+            cluster.write_file("password", PASSWORD)
+            command = ["import", "database", "--password-file=password", "--items-query=SELECT 1 AS item_id"]
+            verified = f"?sslrootcert={server.directory}/ca.pem"
+            cluster.run_cli(*command, f"{server.url}?sslmode=require")
+            cluster.run_cli(*command, server.url.replace("127.0.0.1", "localhost") + verified)
+            with self.assertRaisesRegex(RuntimeError, "NotValidForName|not valid for name"):
+                cluster.run_cli(*command, server.url + verified)
 
 
 class PostgresManualTests(unittest.TestCase):

@@ -215,6 +215,13 @@ fn an_undo_respects_roles_and_dry_runs_names_overlaps_and_reaches_unlisted_impor
     let real_step = json!({ "number": 1, "cursor": counting["next_cursor"] });
     assert_eq!(client.post("/v1/imports:undo", &real_step).unwrap().0, 400);
 
+    let scale = || must(client.get("/v1/schema"))["types"]["rating"]["scale"].clone();
+    std::fs::write(dir.path().join("stars.csv"), "user_id,item_id,rating\nann,cap,0.5\nbob,cap,5\n").unwrap();
+    docent("docent import stars.csv; docent imports undo 4 --dry-run");
+    assert_eq!(scale(), json!([0.5, 5.0]));
+    docent("docent imports undo 4");
+    assert!(scale().is_null());
+
     for _ in 0..docent_types::import::MAX_IMPORTS {
         must(client.post("/v1/imports:start", &upload_request("later.csv", events)));
     }
@@ -262,6 +269,37 @@ fn a_chunk_of_orders_is_stored_in_several_batches() {
         upload(&cluster.client(0), "orders.csv", &format!("order_id,customer_id,sku,quantity,date\n{lines}"));
     assert_eq!(responses[1]["counts"]["accepted"], 10_001);
     assert_eq!(responses[1]["percent_done"], 100);
+}
+
+#[test]
+fn a_question_late_in_a_large_file_of_orders_stops_it_before_anything_is_stored_and_is_asked_once() {
+    let note = "x".repeat(8_000);
+    let lines: String = (0..600).map(|order| format!("{order},kim,cap,2,paid,{note}\n")).collect();
+    let text = format!("order_id,customer_id,sku,price,status,note\n{lines}600,kim,cap,9,Incomplete,\n");
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    let run_upload = |options: Value| {
+        let mut request = upload_request("orders.csv", &text);
+        request["data"] = STANDARD.encode(&text[..4 << 20]).into();
+        request["options"] = options;
+        let mut progress = must(client.post("/v1/imports:start", &request));
+        while progress.get("next").is_some() {
+            progress = client.post("/v1/imports:upload", &chunk_request(&text, &progress)).unwrap().1;
+        }
+        progress
+    };
+
+    assert!(run_upload(json!({})).to_string().contains("Incomplete"));
+    let checked = &run_upload(json!({ "check_only": true }))["orders"];
+    assert_eq!(
+        checked["sums"][1],
+        json!({ "status": "paid", "meaning": "sale", "currency": null, "orders": 600, "revenue": 1200.0 })
+    );
+    assert_eq!(texts(&checked["questions"], "subject"), ["Incomplete"]);
+    assert_eq!(client.get("/v1/users/kim").unwrap().0, 404);
+    assert_eq!(run_upload(json!({ "statuses": { "Incomplete": "unpaid" } }))["percent_done"], 100);
+    assert_eq!(must(client.get("/v1/users/kim"))["events"], 600);
+    assert_eq!(run_upload(json!({}))["orders"]["changed_orders"], 0);
 }
 
 /// Checks that the pages of a listing by prefix are sorted, complete, and bound to their prefix.

@@ -1,6 +1,7 @@
 //! The flags of `docent import database` and `docent connect database`, and the rows that the drivers return. The flags
 //! are in every build, and the drivers only in those with the feature `database`.
 
+use crate::import::order_answers::OrderAnswerFlags;
 use docent_ingest::file::InputFile;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -9,7 +10,7 @@ use std::path::PathBuf;
 const MAX_SECONDS: u64 = 30 * 86_400;
 
 /// A database and the queries to run on it.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct DatabaseFlags {
     /// postgres://USER@HOST:PORT/DATABASE or mysql://..., without the password; it may have the parameters sslmode,
     /// sslrootcert and socket [default: the value of DOCENT_DATABASE_URL, which may have the password]
@@ -31,8 +32,8 @@ pub struct DatabaseFlags {
     /// Columns of --events-query to store as event context
     #[arg(long, value_delimiter = ',', value_name = "COLUMN,...", requires = "events_query")]
     pub context: Vec<String>,
-    /// Zone of the times in columns that have none, such as Europe/Berlin [default: UTC, but :since allows for any]
-    #[arg(long, value_name = "ZONE")]
+    /// The zone of the times in columns that have none. Without it they are read as UTC, but `:since` allows for any.
+    #[arg(skip)]
     pub time_zone: Option<String>,
     /// Time limit for reading the rows of one query
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
@@ -58,6 +59,8 @@ pub struct ImportDatabaseArgs {
 pub struct ConnectDatabaseArgs {
     #[command(flatten)]
     pub database: DatabaseFlags,
+    #[command(flatten)]
+    pub orders: OrderAnswerFlags,
     /// Pause between two polls
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=MAX_SECONDS))]

@@ -3,10 +3,14 @@
 //! The position is the time up to which the source had every commit when a poll began. It is recorded only after the
 //! cluster has acknowledged that poll's users and events, so the process can be stopped at any moment. Now and then a
 //! poll reconciles: it sends all rows again, and removes the lines of deleted ones.
+//!
+//! An order with a doubtful status or amount is held back, and so is the position. Each poll therefore reads it again,
+//! until the collection has the answer.
 
 use crate::position::{ReplicationState, SourcePosition};
 use crate::reader::{DatabaseReader, QueryKind};
 use crate::time_zone::TimeZoneCheck;
+use docent_api::uploads::OrderQuestionKind;
 use docent_client::ClusterClient;
 use docent_commands::commands::import::database::{self, MissingItems};
 use docent_commands::database_flags::{ConnectDatabaseArgs, DatabaseRows, QueryRows};
@@ -14,6 +18,7 @@ use docent_commands::error::{CliError, Result, is_transient};
 use docent_commands::global_flags::GlobalFlags;
 use docent_commands::import::change_filter::ChangeFilter;
 use docent_commands::import::connector_health::{self, ConnectorHealthReporter};
+use docent_commands::import::order_answers;
 use docent_commands::import::pipeline::PipelineOptions;
 use docent_commands::import::reconciliation::{self, LineTracker, ReturnedLines};
 use docent_commands::import::registry::{self, CONNECTOR_SOURCE_PREFIX};
@@ -22,9 +27,12 @@ use docent_commands::import::sender::ImportTarget;
 use docent_commands::metrics_server;
 use docent_commands::output::{format_count, pluralize, single_line};
 use docent_commands::signals::ShutdownSignals;
+use docent_ingest::orders::InferredAmounts;
 use docent_proto::v1;
 use docent_runtime::telemetry::{self, LogFormat, TelemetrySettings};
 use docent_runtime::{Clock, Supervisor, SystemClock};
+use docent_types::order::Extent;
+use docent_types::schema::orders::{OrderSettings, find_time_zone};
 use futures::FutureExt;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use std::cell::Cell;
@@ -94,6 +102,10 @@ pub(crate) async fn run(flags: &GlobalFlags, args: &ConnectDatabaseArgs) -> Resu
         reconcile_duration: Duration::ZERO,
         failed_reconciliation: None,
         time_zone_check: TimeZoneCheck::default(),
+        answers: args.orders.answers(),
+        settings: None,
+        inferred_amounts: InferredAmounts::new(),
+        needs_all_rows: false,
         logged_warnings: BTreeSet::new(),
     };
     if args.once {
@@ -167,11 +179,12 @@ struct PollProgress {
     faults: Vec<PollFault>,
     row_count: u64,
     sent_count: u64,
+    has_held_orders: bool,
 }
 
 impl PollProgress {
     fn new(report: ImportReport) -> PollProgress {
-        PollProgress { report, faults: Vec::new(), row_count: 0, sent_count: 0 }
+        PollProgress { report, faults: Vec::new(), row_count: 0, sent_count: 0, has_held_orders: false }
     }
 
     fn rejected_count(&self) -> u64 {
@@ -204,6 +217,13 @@ struct DatabaseConnector<'a> {
     reconcile_duration: Duration,
     failed_reconciliation: Option<FailedReconciliation>,
     time_zone_check: TimeZoneCheck,
+    /// The answers of the flags, until the collection remembers them.
+    answers: OrderSettings,
+    /// The answers with which the last poll has read its orders.
+    settings: Option<OrderSettings>,
+    inferred_amounts: InferredAmounts,
+    /// Whether the next poll must reconcile, because an answer has changed or only whole orders can settle a doubt.
+    needs_all_rows: bool,
     logged_warnings: BTreeSet<String>,
 }
 
@@ -277,6 +297,7 @@ impl DatabaseConnector<'_> {
     async fn poll(&mut self) -> Result<PollProgress, PollFault> {
         let started_ms = now_ms();
         let mut entry = self.fetch_entry().await.map_err(|failure| PollFault::new("read its position", failure))?;
+        self.update_settings().await.map_err(|failure| PollFault::new("read the schema", failure))?;
         let source =
             self.reader.read_position().await.map_err(|failure| PollFault::new("reach the database", failure))?;
         if source.replication == ReplicationState::Unknown {
@@ -302,7 +323,7 @@ impl DatabaseConnector<'_> {
         } else {
             self.copy_rows(since_ms, source, &mut progress).await?.is_some()
         };
-        if is_complete {
+        if is_complete && !progress.has_held_orders {
             self.record_position(entry, source, should_reconcile).await;
         }
         if progress.faults.is_empty() {
@@ -323,6 +344,46 @@ impl DatabaseConnector<'_> {
             tracing::info!("read {read}, sent {sent}, rejected {}", format_count(rejected_count));
         }
         Ok(progress)
+    }
+
+    /// Has the collection remember the answers of the flags, and takes over its time zone.
+    async fn update_settings(&mut self) -> Result<()> {
+        match order_answers::remember(&ImportTarget::new(&self.cluster), &self.answers).await {
+            Ok(has_changed) => {
+                self.needs_all_rows |= has_changed;
+                self.answers = OrderSettings::default();
+            }
+            Err(failure) => self.warn_once(&order_answers::describe_failure(&failure)),
+        }
+        let (_, settings) = order_answers::fetch_settings(&self.cluster, Some(&self.answers)).await?;
+        self.reader.time_zone = settings.time_zone.as_deref().map(find_time_zone).transpose()?;
+        self.needs_all_rows |= self.settings.as_ref().is_some_and(|earlier| *earlier != settings);
+        self.settings = Some(settings);
+        Ok(())
+    }
+
+    /// Makes the questions of a poll its fault.
+    fn report_questions(&mut self, returned: &ReturnedLines, has_all_rows: bool, progress: &mut PollProgress) {
+        let has = |kind| returned.questions.iter().any(|question| question.kind == kind);
+        progress.has_held_orders = has(OrderQuestionKind::Status) || has(OrderQuestionKind::Amount);
+        // A poll may have only some lines of an order, which cannot make its total.
+        if !has_all_rows && has(OrderQuestionKind::Amount) && self.failed_reconciliation.is_none() {
+            self.needs_all_rows = true;
+        } else if !returned.questions.is_empty() {
+            let (reason, effect) = if progress.has_held_orders {
+                (
+                    "it holds back orders with a doubtful status or amount; its log has the questions",
+                    "all other orders were stored",
+                )
+            } else {
+                (
+                    "the times of its orders have no zone; name it with --time-zone",
+                    "the answer corrects the stored orders",
+                )
+            };
+            let failure = order_answers::ask("--events-query", &returned.questions, effect);
+            progress.faults.push(PollFault { reason: reason.to_owned(), failure });
+        }
     }
 
     fn start_progress(&self, rejects: Option<&Path>) -> Result<PollProgress, PollFault> {
@@ -356,11 +417,14 @@ impl DatabaseConnector<'_> {
             self.warn_once("events wait while --users-query fails, because it may hold refusals of consent");
             return Ok(None);
         }
-        let tracker = LineTracker::new(self.reader.connector_id());
+        let extent = if since_ms.is_none() && !self.args.keep_missing_lines { Extent::Whole } else { Extent::Partial };
+        let tracker = LineTracker::new(self.reader.connector_id(), extent, self.inferred_amounts.clone());
         if !self.store(QueryKind::Events, events, Some(&tracker), progress).await {
             return Ok(None);
         }
         let returned = tracker.finish();
+        self.inferred_amounts.clone_from(&returned.inferred_amounts);
+        self.report_questions(&returned, since_ms.is_none(), progress);
         if has_local_times {
             self.time_zone_check.observe(returned.newest_ms.unwrap_or(0), source.applied_ms);
             if let Some(warning) = self.time_zone_check.warning() {
@@ -401,7 +465,12 @@ impl DatabaseConnector<'_> {
         };
         // If the import fails, no filter stays behind, and the next poll assumes nothing about its writes.
         let changes = self.changes.remove(&kind).unwrap_or_default();
-        let target = ImportTarget { changes: Some(&changes), lines, ..ImportTarget::new(&self.cluster) };
+        let target = ImportTarget {
+            changes: Some(&changes),
+            lines,
+            answers: Some(&self.answers),
+            ..ImportTarget::new(&self.cluster)
+        };
         let missing = MissingItems::from_flags(!self.args.keep_missing, self.args.confirm_hiding);
         let options = PipelineOptions::default();
         let importing = database::import(rows, &self.args.database, missing, &target, options, &mut progress.report);
@@ -429,7 +498,7 @@ impl DatabaseConnector<'_> {
         }
         let is_forced = (self.args.reconcile || self.args.confirm_removal) && self.reconciled_ms.is_none();
         let last_ms = self.reconciled_ms.unwrap_or(entry.started_ms);
-        is_forced || Duration::from_millis(source.now_ms.abs_diff(last_ms)) >= interval
+        is_forced || self.needs_all_rows || Duration::from_millis(source.now_ms.abs_diff(last_ms)) >= interval
     }
 
     /// Sends all rows, removes the lines of deleted ones, and notes a success in `entry`. Returns true if the position
@@ -441,6 +510,7 @@ impl DatabaseConnector<'_> {
         progress: &mut PollProgress,
     ) -> Result<bool, PollFault> {
         let started = Instant::now();
+        self.needs_all_rows = false;
         // The lines are listed before the source is read, or those that another run adds meanwhile would seem deleted.
         let stored = if self.args.database.events_query.is_some() && !self.args.keep_missing_lines {
             reconciliation::list_lines(&self.cluster, self.reader.connector_id()).await
@@ -455,7 +525,7 @@ impl DatabaseConnector<'_> {
         let mut has_succeeded = false;
         if let Some(returned) = &returned {
             let removal = self.remove_deleted(stored, returned, source, &progress.report).await;
-            has_succeeded = removal.is_ok();
+            has_succeeded = removal.is_ok() && !progress.has_held_orders;
             progress.faults.extend(removal.err());
         }
 

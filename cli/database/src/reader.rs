@@ -3,10 +3,11 @@
 use crate::address::{DatabaseAddress, DatabaseEngine};
 use crate::position::SourcePosition;
 use crate::query::{QueryRequest, SqlQuery};
-use crate::{mysql, postgres, time_zone};
+use crate::{mysql, postgres};
 use docent_commands::database_flags::{DatabaseFlags, DatabaseRows, QueryRows};
 use docent_commands::error::{CliError, Result};
 use docent_commands::import::reconciliation::stable_hash;
+use docent_types::schema::orders::find_time_zone;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use jiff::tz::TimeZone;
@@ -38,7 +39,7 @@ pub(crate) struct DatabaseReader {
     items: Option<SqlQuery>,
     users: Option<SqlQuery>,
     events: Option<SqlQuery>,
-    time_zone: Option<TimeZone>,
+    pub(crate) time_zone: Option<TimeZone>,
     timeout: Duration,
 }
 
@@ -55,7 +56,7 @@ impl DatabaseReader {
             items,
             users: SqlQuery::from_flag("users-query", flags.users_query.as_deref())?,
             events: SqlQuery::from_flag("events-query", flags.events_query.as_deref())?,
-            time_zone: flags.time_zone.as_deref().map(time_zone::parse).transpose()?,
+            time_zone: flags.time_zone.as_deref().map(find_time_zone).transpose()?,
             timeout: Duration::from_secs(flags.query_timeout),
         })
     }

@@ -1,6 +1,5 @@
 //! Reads times that have no zone, and notices when they are read in the wrong one.
 
-use docent_commands::error::{CliError, Result};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -15,14 +14,6 @@ const OFFSET_STEP_MS: i64 = 30 * MINUTE_MS;
 const OFFSET_TOLERANCE_MS: i64 = 5 * MINUTE_MS;
 /// One row may have been entered late. The same offset in this many polls is no coincidence.
 const MIN_AGREEING_POLLS: u32 = 3;
-
-/// Looks up the value of `--time-zone`.
-pub(crate) fn parse(name: &str) -> Result<TimeZone> {
-    TimeZone::get(name).map_err(|_| {
-        CliError::usage(format!("--time-zone: {name:?} is not a known zone"))
-            .with_hint("write a name such as Europe/Berlin or UTC, and check that the package tzdata is installed")
-    })
-}
 
 /// Returns the earliest time that a clock in UTC or in `zone` shows from `time_ms` on. Without a zone, it allows for
 /// all, because the column that a query compares with `:since` need not be in its result.
@@ -78,7 +69,7 @@ impl TimeZoneCheck {
         (self.offset_ms != 0).then(|| {
             format!(
                 "new rows are dated {hours:+} h from the clock of the database, so clicks are not credited correctly; \
-                 name the time zone of its local times with --time-zone, and add --reconcile once"
+                 name the time zone of its local times with --time-zone"
             )
         })
     }

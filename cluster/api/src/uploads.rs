@@ -5,6 +5,8 @@ use crate::imports::ImportCounts;
 use crate::items::Item;
 use crate::list;
 use crate::users::User;
+use docent_types::codec::FieldSince36;
+use docent_types::schema::orders::{AmountMeaning, StatusMeaning};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -71,6 +73,23 @@ pub struct UploadOptions {
     pub unrated: Option<f32>,
     /// Whether to import the file even if its reading is doubtful. Default: false.
     pub confirm_reading: Option<bool>,
+    /// Zone of the times in orders that state none, such as `Europe/Berlin`. The collection remembers it.
+    #[serde(with = "FieldSince36::<20>")]
+    pub time_zone: Option<String>,
+    /// Answers to the questions about statuses of orders. The collection remembers them.
+    #[serde(with = "FieldSince36::<21>")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub statuses: BTreeMap<String, StatusMeaning>,
+    /// Answers to the questions about columns of amounts. The collection remembers them.
+    #[serde(with = "FieldSince36::<22>")]
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub amounts: BTreeMap<String, AmountMeaning>,
+    /// Whether an upload of orders only reads the file for its `orders`, and stores nothing. Default: false.
+    #[serde(with = "FieldSince36::<23>")]
+    pub check_only: Option<bool>,
+    /// The sheet of a workbook, or the file of a zip archive: one of the preview's `parts`. Needed if there are several.
+    #[serde(with = "FieldSince36::<24>")]
+    pub part: Option<String>,
 }
 
 /// What the rows of a file are.
@@ -139,6 +158,12 @@ pub struct ImportPreview {
     pub encoding: String,
     /// Whether the first line names the columns.
     pub has_header: bool,
+    /// The sheets of a workbook or the files of a zip archive, if it has several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parts: Vec<String>,
+    /// The one of `parts` that is shown. Default: the first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part: Option<String>,
     /// `movielens` for a file that is read as `docent import movielens` reads it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset: Option<String>,
@@ -175,6 +200,9 @@ pub struct ImportPreview {
     pub notes: Vec<String>,
     /// Warnings about rows of the sample that would be imported anyway.
     pub warnings: Vec<ImportWarning>,
+    /// For a file of orders, its sums and questions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub orders: Option<OrderSummary>,
 }
 
 /// One column of a file.
@@ -258,7 +286,7 @@ pub struct UploadChunkRequest {
 }
 
 /// The state of an upload.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct UploadProgress {
     /// Number of the import in `GET /v1/imports`. Absent for users, whose import cannot be undone, and if the
     /// coordinators were unreachable at the start.
@@ -277,6 +305,9 @@ pub struct UploadProgress {
     pub warnings: Vec<ImportWarning>,
     /// What this call did besides storing rows, or failed to do.
     pub notes: Vec<String>,
+    /// For a file of orders, its sums and questions so far.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub orders: Option<OrderSummary>,
 }
 
 /// The part of a file that an upload needs next.
@@ -335,4 +366,51 @@ impl ImportWarning {
     pub fn from_counts(counts: BTreeMap<String, u64>) -> Vec<ImportWarning> {
         counts.into_iter().map(|(message, count)| ImportWarning { message, count }).collect()
     }
+}
+
+/// What a file of orders adds up to, and what must be answered before it is stored.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct OrderSummary {
+    /// Whether the whole file has been read.
+    pub is_complete: bool,
+    pub sums: Vec<OrderSum>,
+    /// Number of stored orders that the import would change.
+    pub changed_orders: u64,
+    /// How many of those are stored for another customer.
+    pub moved_orders: u64,
+    pub questions: Vec<OrderQuestion>,
+}
+
+/// The orders with one status and currency.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct OrderSum {
+    /// The status as the file writes it, or an empty text.
+    pub status: String,
+    /// `sale`, `unpaid`, `cancelled` or `returned`; null if a question asks for it.
+    #[schema(value_type = Option<String>)]
+    pub meaning: Option<StatusMeaning>,
+    pub currency: Option<String>,
+    pub orders: u64,
+    /// What was paid for the goods and not refunded. An unknown status is counted as a sale.
+    pub revenue: f64,
+}
+
+/// Something that Docent does not guess.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OrderQuestion {
+    pub kind: OrderQuestionKind,
+    /// The status or the column, which is the key of the answer.
+    pub subject: String,
+    pub message: String,
+    /// The possible answers. There are none for a time zone.
+    pub choices: Vec<String>,
+}
+
+/// Which option takes the answer: `statuses`, `amounts` or `time_zone`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum OrderQuestionKind {
+    Status,
+    Amount,
+    TimeZone,
 }

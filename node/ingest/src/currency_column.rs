@@ -1,10 +1,11 @@
 //! Keeps the currency of an imported amount with its event, so that the results can name it.
 
 use crate::columns::ColumnMapping;
-use crate::table::{is_missing, simplify};
+use crate::names::simplify;
+use crate::table::is_missing;
 use docent_proto::v1::Event;
 use docent_types::currency::{CURRENCY_KEY, CurrencyCode};
-use docent_types::limits::MAX_ATTRIBUTES;
+use docent_types::limits::MAX_CONTEXT_ENTRIES;
 
 /// The names of the column, in order of preference. A base or a presentment currency belongs to other amounts.
 const COLUMN_NAMES: [&str; 11] = [
@@ -45,7 +46,7 @@ impl CurrencyColumn {
 pub(crate) fn set_currency(event: &mut Event, currency: Option<CurrencyCode>) {
     if let Some(currency) = currency
         && event.value.is_some()
-        && event.context.len() < MAX_ATTRIBUTES
+        && event.context.len() < MAX_CONTEXT_ENTRIES
     {
         event.context.insert(CURRENCY_KEY.to_owned(), currency.as_str().to_owned());
     }

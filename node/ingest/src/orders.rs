@@ -1,37 +1,51 @@
-//! Reads a shop's orders, with one row for each product of an order, as purchases and returns.
+//! Reads a shop's orders from a table with one row for each product of an order.
 //!
-//! [`OrderLineSource`] yields lines that name their products as the file does. The caller gives them to a
-//! [`CatalogMatcher`] and shows it the catalog. The matcher then turns the lines into events, and provides titles for
-//! the items that have none.
+//! [`OrderRowSource`] parses the rows. The caller shows them and the catalog to a [`CatalogMatcher`], and gives them to
+//! an [`OrderAssembler`], with all rows of an order in one call. That makes the typed orders, and [`OrderCheck`] adds
+//! them up and collects what must be asked before any is stored.
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `source` | making an event of each row |
-//! | `stream` | recognizing order lines among the messages of a stream |
-//! | `values` | parsing amounts and statuses |
+//! | `source` | parsing each row |
+//! | `assembler` | grouping rows, and making an order of each group |
+//! | `amounts` | finding what was paid, and the columns that contradict it |
+//! | `amount_columns` | telling from names and values what the numeric columns hold |
+//! | `statuses` | what the statuses mean |
+//! | `check` | the sums and the questions |
 //! | `matcher` | finding the catalog's items by id, SKU or title |
+//! | `frequent_customers` | noticing an id that stands for many people |
+//! | `stream` | recognizing order lines among the messages of a stream |
 
+mod amount_columns;
+mod amounts;
+mod assembler;
+mod check;
 mod frequent_customers;
 mod matcher;
 mod source;
+mod statuses;
 mod stream;
 #[cfg(test)]
 mod tests;
-mod values;
 
-pub use matcher::{CatalogMatcher, OrderEventSource, TitleSource, is_described_by_catalog};
-pub(crate) use source::CurrentOrder;
-pub use source::OrderLineSource;
+pub use amount_columns::InferredAmounts;
+pub use assembler::{OrderAssembler, ReadOrder};
+pub use check::OrderCheck;
+pub use matcher::{CatalogMatcher, TitleSource, is_described_by_catalog};
+pub use source::{OrderRow, OrderRowSource};
+pub(crate) use statuses::{is_reversal, mark_meaning, usual_meaning};
 pub(crate) use stream::OrderMessageReader;
-pub(crate) use values::OrderStatus;
 
+use crate::batch::RecordOutcome;
 use crate::columns::{EVENT_FIELDS, FieldSynonyms, ITEM_FIELDS};
-use crate::row::{ImportRecord, SourceRow};
-use docent_proto::v1::Event;
-use docent_types::legacy::reserved_keys::{REMOVED_KEY, REVISION_KEY};
+use crate::row::ImportRecord;
+use docent_api::imports::ImportCounts;
+use docent_proto::v1;
+use docent_types::limits::MAX_BATCH_SIZE;
+use std::collections::BTreeMap;
 
 /// The fields of an order line. They have no synonyms, because [`crate::detection`] chooses all their columns.
-pub(crate) const ORDER_FIELDS: [FieldSynonyms; 24] = [
+pub(crate) const ORDER_FIELDS: [FieldSynonyms; 26] = [
     ("order_id", &[]),
     ("user_id", &[]),
     ("visitor_id", &[]),
@@ -41,6 +55,7 @@ pub(crate) const ORDER_FIELDS: [FieldSynonyms; 24] = [
     ("title", &[]),
     ("categories", &[]),
     ("timestamp", &[]),
+    ("time_of_day", &[]),
     ("quantity", &[]),
     ("price", &[]),
     ("total", &[]),
@@ -50,6 +65,7 @@ pub(crate) const ORDER_FIELDS: [FieldSynonyms; 24] = [
     ("refunded", &[]),
     ("returned_quantity", &[]),
     ("line_id", &[]),
+    ("parent_line_id", &[]),
     ("event_id", &[]),
     ("updated_at", &[]),
     // A joined table of orders has these beside the line's own.
@@ -75,59 +91,47 @@ pub(crate) fn maps_orders(map: &[(String, String)]) -> bool {
     })
 }
 
-/// Turns an event into the one that deletes it, if it is sent with `replace`.
-pub fn into_removal(mut event: Event) -> Event {
-    event.context.entry(REVISION_KEY.to_owned()).or_default();
-    event.context.entry(REMOVED_KEY.to_owned()).or_default();
-    event
-}
-
-/// Returns true if the event deletes an order line and is not stored itself.
-pub fn is_removal(event: &Event) -> bool {
-    event.context.contains_key(REMOVED_KEY)
-}
-
-/// A row of a file of orders. Its record is `None` if it is left out with a warning, as an incomplete draft is.
-pub type OrderRow = SourceRow<Option<OrderLine>>;
-
-/// A purchase, a return or a removal whose product has not been looked up yet.
-#[derive(Clone, Debug, PartialEq)]
-pub struct OrderLine {
-    /// A valid event, whose item is [`ProductReference::own_id`].
-    pub(crate) event: Event,
-    product: ProductReference,
-    /// The cell with the product's categories.
-    categories: String,
-}
-
-/// Returns the events of the lines that are neither rejected nor left out.
-pub(crate) fn line_events(rows: &mut [OrderRow]) -> impl Iterator<Item = &mut Event> {
-    rows.iter_mut().filter_map(|row| Some(&mut row.record.as_mut().ok()?.as_mut()?.event))
-}
-
-/// How a line names its product. What it lacks is empty.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct ProductReference {
-    id: String,
-    sku: String,
-    title: String,
-}
-
-impl ProductReference {
-    /// Returns the id of the product's item if the catalog does not have it.
-    fn own_id(&self) -> &str {
-        [&self.id, &self.sku].into_iter().find(|code| !code.is_empty()).unwrap_or(&self.title)
-    }
-
-    fn text_bytes(&self) -> usize {
-        self.id.len() + self.sku.len() + self.title.len()
-    }
-}
-
-impl ImportRecord for Option<OrderLine> {
+impl ImportRecord for v1::Order {
     fn size_bytes(&self) -> usize {
-        self.as_ref().map_or(0, |line| {
-            line.event.size_bytes() + size_of::<ProductReference>() + line.product.text_bytes() + line.categories.len()
-        })
+        // Each line counts for its share of a batch at least, because a request has a limit on lines too.
+        let line_bytes = |texts: [&String; 3], context: &BTreeMap<String, String>| {
+            let context = context.iter().map(|(key, value)| 64 + key.len() + value.len());
+            let bytes = 200 + texts.iter().map(|text| text.len()).chain(context).sum::<usize>();
+            bytes.max(crate::row::MAX_BATCH_BYTES / (MAX_BATCH_SIZE - assembler::MAX_READING_LINES) + 1)
+        };
+        let lines =
+            self.lines.iter().map(|line| line_bytes([&line.event_id, &line.item_id, &line.product], &line.context));
+        let refunds =
+            self.refunds.iter().map(|line| line_bytes([&line.event_id, &line.item_id, &line.product], &line.context));
+        self.order_id.len()
+            + self.store.len()
+            + self.user_id.len()
+            + self.visitor_id.len()
+            + lines.chain(refunds).sum::<usize>()
     }
+
+    fn ordering_key(&self) -> Option<&str> {
+        Some(if self.order_id.is_empty() { &self.user_id } else { &self.order_id })
+    }
+}
+
+/// Returns what has become of an order, and adds its lines to `counts` unless it is rejected or must be sent again.
+pub fn count_order(order: &v1::Order, result: v1::OrderResult, counts: &mut ImportCounts) -> RecordOutcome {
+    let name = match result.outcome.as_str() {
+        "added" | "changed" => "accepted",
+        "unchanged" => "duplicate",
+        other => other,
+    };
+    let outcome = RecordOutcome::for_event(name, result.error.map(Into::into));
+    let stored_count = u64::from(result.accepted_lines + result.duplicate_lines);
+    let left_out = ((order.lines.len() + order.refunds.len()) as u64).saturating_sub(stored_count);
+    match outcome {
+        RecordOutcome::Retry { .. } | RecordOutcome::Rejected(_) => return outcome,
+        RecordOutcome::Deleted => counts.deleted += left_out,
+        RecordOutcome::Expired => counts.expired += left_out,
+        _ => counts.not_collected += left_out,
+    }
+    counts.accepted += u64::from(result.accepted_lines);
+    counts.duplicate += u64::from(result.duplicate_lines);
+    outcome
 }

@@ -3,7 +3,7 @@
 //! Orders are counted in bounded memory by the algorithm of Misra and Gries (*Finding repeated elements*, 1982), which
 //! falls short of a customer's share by at most one in [`MAX_CANDIDATES`].
 
-use super::values::is_guest;
+use super::source::is_guest;
 use crate::warnings::ImportWarnings;
 use std::collections::BTreeMap;
 

@@ -1,20 +1,22 @@
 //! Finds the catalog's item for each product of a file of orders, by id, SKU or title.
 //!
 //! The matcher holds the products of the lines and sees the catalog once, so its memory does not grow with the catalog.
+//! It sees only the products' own items if their ids find them all.
 //! Nothing that an import of orders stores changes a match. The chunks of an upload, which see what earlier chunks have
 //! stored, therefore get the same items as the command.
 
-use super::{OrderLine, OrderLineSource, OrderRow, ProductReference, is_removal};
+use super::source::OrderRow;
+use crate::entities::parse_categories;
 use crate::error::{IngestError, Result};
-use crate::item_fields::parse_categories;
 use crate::messages::{format_count, pluralize, shorten_quote};
 use crate::row::{EntityUpdate, ImportSource, SourceRow, check_item};
 use crate::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_types::item::Item;
-use docent_types::legacy::reserved_keys::PRODUCT_KEY;
-use docent_types::order_line::UNKNOWN_PRODUCT_ID;
-use std::collections::{HashMap, HashSet};
+use docent_types::limits::MAX_BATCH_SIZE;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::OnceLock;
 
 /// The attribute of an item whose title came from an order, and its value.
 const TITLE_SOURCE: &str = "title_source";
@@ -29,6 +31,25 @@ const MAX_NAMED_PRODUCTS: usize = 10;
 const MAX_MATCHER_BYTES: usize = 1 << 30;
 /// The approximate memory of an entry of a hash table, without its texts.
 const ENTRY_BYTES: usize = 128;
+
+/// How a line names its product. What it lacks is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct ProductReference {
+    pub(super) id: String,
+    pub(super) sku: String,
+    pub(super) title: String,
+}
+
+impl ProductReference {
+    /// Returns the id of the product's item if the catalog does not have it.
+    pub(super) fn own_id(&self) -> &str {
+        [&self.id, &self.sku].into_iter().find(|code| !code.is_empty()).unwrap_or(&self.title)
+    }
+
+    pub(super) fn text_bytes(&self) -> usize {
+        self.id.len() + self.sku.len() + self.title.len()
+    }
+}
 
 /// A text by which an item can be found.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -99,15 +120,27 @@ enum ProductMatch<'a> {
 struct FirstLine {
     line: u64,
     categories: String,
+    /// Set once a line that is stored has asked for it.
+    resolution: OnceLock<Resolution>,
 }
 
-/// Matches order lines with the catalog. Add all rows first, then all items, and then ask for titles and events.
+/// The catalog's item of a product, and what the summary says about each of its lines.
+#[derive(Debug)]
+struct Resolution {
+    item_id: Option<String>,
+    warning: Option<&'static str>,
+}
+
+/// Matches order lines with the catalog. Add all rows first, then all items, and assemble the orders, and then
+/// ask for titles.
 #[derive(Debug, Default)]
 pub struct CatalogMatcher {
     products: HashMap<ProductReference, FirstLine>,
     owners_by_key: HashMap<ProductLookupKey, KeyOwners>,
     /// The items that lines may refer to and that must not be given a title.
     protected_ids: HashSet<String>,
+    /// The items whose SKU is not their id, so that a line with that text may mean another item.
+    ids_with_other_code: HashSet<String>,
     /// Whether any item was described by something other than orders. If not, finding nothing is no news.
     has_catalog: bool,
     bytes: usize,
@@ -119,8 +152,8 @@ impl CatalogMatcher {
     /// # Errors
     /// The rows have too many different products.
     pub fn add_row(&mut self, row: &OrderRow) -> Result<()> {
-        let Ok(Some(OrderLine { event, product, categories })) = &row.record else { return Ok(()) };
-        if is_removal(event) || event.item_id == UNKNOWN_PRODUCT_ID || self.products.contains_key(product) {
+        let OrderRow { product, categories, line, .. } = row;
+        if product.own_id().is_empty() || self.products.contains_key(product) {
             return Ok(());
         }
         for key in lookup_keys(product) {
@@ -128,7 +161,10 @@ impl CatalogMatcher {
             self.owners_by_key.insert(key, KeyOwners::None);
         }
         self.bytes += 2 * ENTRY_BYTES + product.text_bytes() + categories.len();
-        self.products.insert(product.clone(), FirstLine { line: row.line, categories: categories.clone() });
+        self.products.insert(
+            product.clone(),
+            FirstLine { line: *line, categories: categories.clone(), resolution: OnceLock::new() },
+        );
         if self.bytes > MAX_MATCHER_BYTES {
             let count = format_count(self.products.len() as u64);
             return Err(IngestError::unreadable(format!("the orders have more than {count} different products"))
@@ -142,6 +178,21 @@ impl CatalogMatcher {
         self.bytes
     }
 
+    /// Returns the ids of the items to add first, or none if reading the whole catalog is cheaper.
+    pub fn own_ids(&self) -> Vec<String> {
+        let ids: BTreeSet<&str> = self.products.keys().map(ProductReference::own_id).collect();
+        if ids.len() > MAX_BATCH_SIZE { Vec::new() } else { ids.into_iter().map(str::to_owned).collect() }
+    }
+
+    /// Returns false if the items so far have settled all products.
+    pub fn needs_whole_catalog(&self) -> bool {
+        self.products.keys().any(|product| {
+            let owners = self.owners_by_key.get(&ProductLookupKey::Id(product.own_id().to_owned()));
+            let may_be_other_item = product.id.is_empty() && self.ids_with_other_code.contains(product.own_id());
+            may_be_other_item || !matches!(owners, Some(KeyOwners::One(_)))
+        })
+    }
+
     /// Compares one item of the catalog with the products.
     pub fn add_item(&mut self, item: &Item) {
         let item_id = item.item_id.as_str();
@@ -152,6 +203,9 @@ impl CatalogMatcher {
         for (name, value) in &item.attributes {
             if CODE_ATTRIBUTES.iter().any(|code| name.eq_ignore_ascii_case(code)) {
                 keys.push(ProductLookupKey::Sku(value.clone()));
+            }
+            if name.eq_ignore_ascii_case("sku") && value != item_id && self.owners_by_key.contains_key(&keys[0]) {
+                self.ids_with_other_code.insert(item_id.to_owned());
             }
         }
         if !is_titled_by_orders(item) {
@@ -227,6 +281,7 @@ impl CatalogMatcher {
     /// Returns an update for each item without a title, from the first line that has one.
     pub fn title_updates(&self, warnings: &ImportWarnings) -> Vec<SourceRow<EntityUpdate<v1::Item>>> {
         let mut products: Vec<_> = self.products.iter().filter(|(product, _)| is_title(&product.title)).collect();
+        products.retain(|(_, first)| first.resolution.get().is_some());
         products.sort_unstable_by_key(|(_, first)| first.line);
         let mut titled_ids = HashSet::new();
         let mut updates = Vec::new();
@@ -254,80 +309,40 @@ impl CatalogMatcher {
         updates
     }
 
-    /// Returns a row's event with the id of the catalog's item, or `None` if the row is left out.
-    pub fn resolve(&self, row: OrderRow, warnings: &ImportWarnings) -> Option<SourceRow<v1::Event>> {
-        let record = row.record.transpose()?.map(|line| self.resolve_line(line, warnings));
-        Some(SourceRow { line: row.line, record })
+    /// Returns the catalog's item for the product of a line, and counts the line in a warning unless its id found it.
+    pub(super) fn resolve(&self, product: &ProductReference, warnings: &ImportWarnings) -> Option<&str> {
+        let resolution = self.products.get(product)?.resolution.get_or_init(|| self.look_up(product));
+        match resolution {
+            Resolution { warning: None, .. } => {}
+            Resolution { warning: Some(warning), item_id: Some(_) } => warnings.record(warning),
+            Resolution { warning: Some(problem), item_id: None } => {
+                warnings.record_for_product(problem, &shorten_quote(product.own_id()), MAX_NAMED_PRODUCTS);
+            }
+        }
+        resolution.item_id.as_deref()
     }
 
-    fn resolve_line(&self, line: OrderLine, warnings: &ImportWarnings) -> v1::Event {
-        let OrderLine { mut event, product, .. } = line;
-        if is_removal(&event) || event.item_id == UNKNOWN_PRODUCT_ID {
-            return event;
-        }
-        let problem = match self.find(&product) {
-            ProductMatch::Found { item_id, key } => {
-                match key {
-                    ProductLookupKey::Id(_) => {}
-                    ProductLookupKey::Sku(_) => warnings.record("the catalog's item was found by its SKU"),
-                    ProductLookupKey::Number(_) => {
-                        warnings.record("the catalog's item has that id with other leading zeros")
-                    }
-                    ProductLookupKey::Title(_) => warnings.record("the catalog's item was found by its title"),
-                }
-                if event.item_id != item_id {
-                    let own_id = std::mem::replace(&mut event.item_id, item_id.to_owned());
-                    event.context.insert(PRODUCT_KEY.to_owned(), own_id);
-                }
-                return event;
-            }
-            ProductMatch::Missing if !self.has_catalog => return event,
-            ProductMatch::Missing => "matches nothing in the catalog, and becomes an item of its own",
-            ProductMatch::Ambiguous => "matches several items of the catalog, and becomes an item of its own",
+    fn look_up(&self, product: &ProductReference) -> Resolution {
+        let found = self.find(product);
+        let warning = match found {
+            ProductMatch::Found { key, .. } => match key {
+                ProductLookupKey::Id(_) => None,
+                ProductLookupKey::Sku(_) => Some("the catalog's item was found by its SKU"),
+                ProductLookupKey::Number(_) => Some("the catalog's item has that id with other leading zeros"),
+                ProductLookupKey::Title(_) => Some("the catalog's item was found by its title"),
+            },
+            ProductMatch::Missing if !self.has_catalog => None,
+            ProductMatch::Missing => Some("matches nothing in the catalog, and becomes an item of its own"),
+            ProductMatch::Ambiguous => Some("matches several items of the catalog, and becomes an item of its own"),
         };
-        warnings.record_for_product(problem, &shorten_quote(product.own_id()), MAX_NAMED_PRODUCTS);
-        event
+        let item_id = if let ProductMatch::Found { item_id, .. } = found { Some(item_id.to_owned()) } else { None };
+        Resolution { item_id, warning }
     }
 }
 
 /// Returns false for a text such as `?` or a number.
 fn is_title(text: &str) -> bool {
     text.contains(char::is_alphabetic)
-}
-
-/// The events of a file of orders, whose rows the matcher has seen before.
-pub struct OrderEventSource {
-    pub lines: OrderLineSource,
-    pub matcher: CatalogMatcher,
-}
-
-impl ImportSource for OrderEventSource {
-    type Record = v1::Event;
-
-    fn name(&self) -> &str {
-        self.lines.name()
-    }
-
-    fn total_size(&self) -> u64 {
-        self.lines.total_size()
-    }
-
-    fn position(&self) -> u64 {
-        self.lines.position()
-    }
-
-    fn warnings(&self) -> ImportWarnings {
-        self.lines.warnings()
-    }
-
-    fn next_row(&mut self) -> Result<Option<SourceRow<v1::Event>>> {
-        while let Some(row) = self.lines.next_row()? {
-            if let Some(row) = self.matcher.resolve(row, &self.lines.warnings()) {
-                return Ok(Some(row));
-            }
-        }
-        Ok(None)
-    }
 }
 
 /// The [`CatalogMatcher::title_updates`] of a file, as a source.

@@ -1,17 +1,18 @@
 //! Reads the messages of a stream that hold order lines, each as a file of one line.
 
-use super::OrderLineSource;
+use super::{CatalogMatcher, OrderRowSource, ReadOrder};
 use crate::change_records::{self, is_change_record};
 use crate::csv::CsvDialect;
 use crate::detection::{ReadingPlan, TableSample};
-use crate::error::Result;
+use crate::error::{IngestError, Result};
 use crate::events::EventDefaults;
 use crate::file::InputFile;
 use crate::json::JsonObject;
 use crate::object_mapper::ObjectMapper;
 use crate::row::{ImportSource, RejectReason};
 use docent_api::uploads::UploadFormat;
-use docent_proto::v1::Event;
+use docent_types::order::Extent;
+use docent_types::schema::orders::OrderSettings;
 use serde_json::Value;
 
 /// Recognizes order lines by their keys and not by their values, so that all states of a line are read alike.
@@ -30,16 +31,17 @@ impl OrderMessageReader {
         OrderMessageReader { mapper, is_mapped, shape: JsonObject::new(), plan: ReadingPlan::default() }
     }
 
-    /// Returns the events of a message, or `None` if it is no order line. `message_ms` is the time of an undated line.
+    /// Returns the partial orders of a message, or `None` if it is no order line. `message_ms` is the time of an undated line.
     ///
     /// # Errors
-    /// The message lacks a key that is mapped or needed.
+    /// The message lacks a key that is mapped or needed, or raises a question that `settings` do not answer.
     pub(crate) fn read(
         &mut self,
         object: &JsonObject,
         message_ms: i64,
         defaults: &EventDefaults,
-    ) -> Result<Option<Vec<Result<Event, RejectReason>>>> {
+        settings: &OrderSettings,
+    ) -> Result<Option<Vec<Result<ReadOrder, RejectReason>>>> {
         if is_change_record(object) {
             // The record is read again below or as a plain event, and its warnings must count once.
             let silent = ObjectMapper { map: self.mapper.map.clone(), ..ObjectMapper::default() };
@@ -54,16 +56,28 @@ impl OrderMessageReader {
             return Ok(None);
         }
         let input = self.plan.input(to_input(object, message_ms)?);
+        let dialect = self.plan.dialect(&CsvDialect::default());
         let mut source =
-            OrderLineSource::open(input, &CsvDialect::default(), UploadFormat::Jsonl, &self.plan, defaults.clone())?;
-        let mut events = Vec::new();
+            OrderRowSource::open(input, &dialect, UploadFormat::Jsonl, &self.plan, defaults.clone(), settings)?;
+        let mut rows = Vec::new();
         while let Some(row) = source.next_row()? {
-            if let Some(line) = row.record.transpose() {
-                events.push(line.map(|line| line.event));
+            match row.record {
+                Ok(row) => rows.push(row),
+                Err(reason) => return Ok(Some(vec![Err(reason)])),
             }
         }
-        self.mapper.warnings.record_all(source.warnings().counts());
-        Ok(Some(events))
+        let warnings = source.warnings();
+        let mut assembler = source.into_assembler();
+        assembler.extent = Extent::Partial;
+        let orders: Vec<_> =
+            assembler.assemble(rows, &CatalogMatcher::default()).into_iter().map(|row| row.record).collect();
+        // One line cannot be compared with the totals of its order, so only its status is asked about.
+        if let Some(status) = orders.iter().flatten().flat_map(ReadOrder::unknown_statuses).next() {
+            return Err(IngestError::invalid_options(format!("the status {status:?} may or may not be a sale"))
+                .with_hint("give its meaning under [order_statuses] in the schema"));
+        }
+        self.mapper.warnings.record_all(warnings.counts());
+        Ok(Some(orders))
     }
 
     fn update_plan(&mut self, row: &JsonObject, map: Vec<(String, String)>, defaults: &EventDefaults) -> Result<()> {

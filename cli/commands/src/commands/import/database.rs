@@ -13,7 +13,7 @@ use clap::Parser;
 use docent_api::uploads::UploadFormat;
 use docent_ingest::csv::CsvDialect;
 use docent_ingest::detection::{ReadingPlan, TableSample};
-use docent_ingest::orders::OrderLineSource;
+use docent_ingest::orders::OrderRowSource;
 
 /// What happens to the stored items that the query does not return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,16 +96,18 @@ async fn import_events(
     // A poll may hold only guests or only cancellations, and must still be read like every other. The columns of orders
     // are therefore chosen by their names alone.
     let by_names = TableSample::read(&rows.header, &dialect, UploadFormat::Csv)?.plan_events(&defaults);
-    if let Some((field, column)) = find_extra_field(&by_values, &by_names).or(find_extra_field(&by_names, &by_values)) {
+    let only_by_name = find_extra_field(&by_names, &by_values).filter(|(field, _)| field != "status");
+    if let Some((field, column)) = find_extra_field(&by_values, &by_names).or(only_by_name) {
         return Err(CliError::usage(format!("the column {column} of --events-query may be the orders' {field}"))
             .with_hint(format!("if it is, select `{column} AS {field}`; otherwise leave it out")));
     }
     // A query sees the present, whereas concurrent transactions can move `updated_at` backwards.
-    let plan = by_names.without_revisions();
+    let mut plan = by_names.without_revisions();
+    plan.numeric_columns = by_values.numeric_columns;
     let input = plan.input(rows.table);
     report.add_plan_notes(plan.notes.iter().map(|note| format!("{}: {note}", input.name())).collect());
     let dialect = plan.dialect(&dialect);
-    let open = || OrderLineSource::open(input.clone(), &dialect, UploadFormat::Csv, &plan, defaults.clone());
+    let open = |settings: &_| OrderRowSource::open(input, &dialect, UploadFormat::Csv, &plan, defaults, settings);
     orders::import(open, target, options, report).await
 }
 

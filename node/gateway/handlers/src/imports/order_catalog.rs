@@ -1,23 +1,67 @@
-//! Looks up the products of uploaded orders in the catalog.
+//! Reads what an import of orders must know: the items of its products, and whether clicks wait for credit.
 //!
-//! No index finds an item by its SKU, and a node keeps nothing between two chunks. Each chunk therefore reads the
-//! catalog once, as an export by the caller would, and keeps only what its own products match.
+//! No index finds an item by its SKU, and a node keeps nothing between two chunks. A chunk whose products are not all
+//! found by their ids therefore reads the catalog once, as an export by the caller would.
 
 use super::ImportHandlers;
+use crate::results::ResultsHandlers;
 use docent_api::operations::Operation;
 use docent_api::text::format_count;
 use docent_gateway::data::export::{ExportReadPoint, ShardExporter, unexpected_page_error};
+use docent_gateway::data::items::read_item_states;
+use docent_gateway::routing::batch;
+use docent_gateway::routing::splits::retry_after_splits;
 use docent_ingest::orders::{CatalogMatcher, OrderRow};
 use docent_proto::internal::shard::{ExportKind, ExportPage};
+use docent_proto::v1;
 use docent_runtime::Deadline;
-use docent_types::{Error, Keyspace, Result};
+use docent_types::item::{Item, ItemState};
+use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result};
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long one request may read the catalog. Clients wait twice as long for a chunk.
 const CATALOG_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl ImportHandlers<'_> {
+impl<'a> ImportHandlers<'a> {
+    /// Answers the command's look-ups. A caller who may not read items gets none.
+    ///
+    /// # Errors
+    /// `Invalid` for too many ids; `Unavailable` if a shard does not respond.
+    pub fn prepare_order_import(
+        self,
+        request: v1::PrepareOrderImportRequest,
+    ) -> BoxFuture<'a, Result<v1::PrepareOrderImportResponse>> {
+        let work = async move {
+            let mut items = Vec::new();
+            if !request.item_ids.is_empty() && self.gateway.principal().check_roles(Operation::ExportItems).is_ok() {
+                batch::check_size("item_ids", request.item_ids.len())?;
+                for state in self.read_items(&request.item_ids).await? {
+                    items.push(ItemState { item: Item { description: None, ..state.item }, ..state }.into());
+                }
+            }
+            let has_clicks = request.checks_clicks && self.has_clicks().await?;
+            Ok(v1::PrepareOrderImportResponse { items, has_clicks })
+        };
+        self.gateway.admit(Operation::PrepareOrderImport, work)
+    }
+
+    pub(super) async fn has_clicks(self) -> Result<bool> {
+        ResultsHandlers::new(self.gateway).has_recent_clicks().await
+    }
+
+    async fn read_items(self, ids: &[String]) -> Result<Vec<ItemState>> {
+        let ids: BTreeSet<ItemId> = ids.iter().filter_map(|id| ItemId::new(id.as_str()).ok()).collect();
+        let deadline = self.gateway.write_deadline();
+        let states = retry_after_splits(|| read_item_states(self.gateway, &ids, None, deadline)).await?;
+        if states.len() < ids.len() {
+            return Err(Error::new(ErrorKind::Unavailable, "an item shard did not respond"));
+        }
+        Ok(states.into_values().flatten().collect())
+    }
+
     /// Matches the products of `rows` with the catalog. Returns `None` if the caller may not read it.
     ///
     /// # Errors
@@ -32,6 +76,12 @@ impl ImportHandlers<'_> {
         }
         let deadline = self.gateway.write_deadline();
         self.gateway.memory_budget().reserve(matcher.size_bytes(), deadline).await?.hold_until_response_is_sent();
+        for state in self.read_items(&matcher.own_ids()).await? {
+            matcher.add_item(&state.item);
+        }
+        if !matcher.needs_whole_catalog() {
+            return Ok(Some(matcher));
+        }
 
         let mut pages = ShardExporter::new(self.gateway)
             .export_keyspace(Operation::ExportItems, Keyspace::Items, ExportKind::Items, ExportReadPoint::Latest)

@@ -5,7 +5,7 @@
 //! a node keeps nothing, and the file's bytes exist only in the memory of one request.
 
 use super::ImportHandlers;
-use crate::schema_writer::SchemaWriter;
+use super::order_uploads::{OrderUpload, missing_role_note};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use docent_api::imports::ImportCounts;
@@ -17,19 +17,23 @@ use docent_api::uploads::{
 use docent_gateway::data::events::{EventIngester, EventInput};
 use docent_gateway::data::list_cursor::ListCursorCodec;
 use docent_ingest::batch::{BatchResult, NumberedRecords, RecordOutcome, SendOutcome, group_by_user};
-use docent_ingest::orders::{CATALOG_NOT_READ, OrderRow, TITLES_NOT_STORED};
+use docent_ingest::catalog::CollectionAttributes;
+use docent_ingest::declarations::{add_declarations, add_event_types};
+use docent_ingest::orders::TITLES_NOT_STORED;
 use docent_ingest::rating_scale::ScaleDeclaration;
 use docent_ingest::row::{EntityUpdate, ImportRecord, STOCK_WITHOUT_CATALOG, SourceRow, list_store_items};
 use docent_ingest::upload::{
-    InspectedUpload, MAX_DECOMPRESSED_BYTES, MAX_UPLOAD_INDEX_BYTES, UploadReader, UploadRows, inspect_upload,
-    is_compressed,
+    InspectedUpload, MAX_DECOMPRESSED_BYTES, MAX_UPLOAD_INDEX_BYTES, OrderChunk, UploadReader, UploadRows,
+    inspect_upload, is_compressed,
 };
 use docent_ingest::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_runtime::threads::block_in_place_if;
+use docent_types::codec::FieldSince36;
 use docent_types::import::{ImportEntry, ItemUpdate, UpdateOptions, UserUpdate};
 use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::schema::EventType;
+use docent_types::upgrade::Feature;
 use docent_types::{Error, ErrorKind, Result};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -55,6 +59,8 @@ struct UploadCursor {
     counts: ImportCounts,
     /// The number of rows for each warning.
     warnings: BTreeMap<String, u64>,
+    #[serde(with = "FieldSince36::<6>")]
+    orders: Option<OrderUpload>,
 }
 
 impl<'a> ImportHandlers<'a> {
@@ -63,7 +69,7 @@ impl<'a> ImportHandlers<'a> {
     /// # Errors
     /// `Invalid` for a bad option, and for a file that is empty, is not text, or is too large for its format.
     pub fn preview_import(self, request: UploadRequest) -> BoxFuture<'a, Result<ImportPreview>> {
-        Box::pin(async move { Ok(self.inspect(Operation::PreviewImport, request).await?.preview) })
+        Box::pin(async move { Ok(self.inspect(Operation::PreviewImport, request).await?.0.preview) })
     }
 
     /// Prepares a file's import, and returns the first chunk to send. No row is stored yet, so a call whose response
@@ -74,18 +80,25 @@ impl<'a> ImportHandlers<'a> {
     /// of rows.
     pub fn start_upload(self, request: UploadRequest) -> BoxFuture<'a, Result<UploadProgress>> {
         Box::pin(async move {
-            let source = format!("upload {}", request.file.name);
-            let inspected = self.inspect(Operation::StartUpload, request).await?;
-            let Some(reader) = inspected.reader else {
+            let part = request.options.part.as_ref().map(|part| format!(" › {part}")).unwrap_or_default();
+            let mut source = format!("upload {}{part}", request.file.name);
+            source.truncate(source.floor_char_boundary(docent_types::import::MAX_SOURCE_BYTES));
+            let is_check_only = request.options.check_only == Some(true);
+            let (inspected, mut orders) = self.inspect(Operation::StartUpload, request).await?;
+            let Some(reader) = inspected.reader.filter(|_| is_check_only || inspected.preview.problem.is_none()) else {
                 return Err(Error::invalid("file", inspected.preview.problem.unwrap_or_default()));
             };
             self.gateway.principal().authorize(storing_operation(reader.kind()))?;
+            if is_check_only && orders.is_none() {
+                return Err(Error::invalid("options.check_only", "check_only applies only to a file of orders"));
+            }
 
             let mut notes = Vec::new();
             let lists_store_items = inspected.has_store_rows && self.read_first_items().await?.is_empty();
             if lists_store_items {
                 notes.push(STOCK_WITHOUT_CATALOG.to_owned());
             }
+            let earlier_schema = self.gateway.current_schema();
             for (name, inferred) in inspected.inferred_types {
                 let declaration = match self.declare_event_type(&name, inferred.clone()).await {
                     Ok(revision) => ScaleDeclaration::Applied(revision),
@@ -94,21 +107,43 @@ impl<'a> ImportHandlers<'a> {
                 notes.push(declaration.describe(&name, &inferred));
             }
 
+            if let Some(upload) = &mut orders {
+                if !is_check_only {
+                    let mut answers = upload.check.implied_answers();
+                    answers.extend(&reader.order_answers());
+                    let failure = self.remember_answers(&answers).await;
+                    upload.applies_zone = failure.is_some() && answers.time_zone.is_some();
+                    notes.extend(failure);
+                }
+                upload.start(is_check_only);
+            } else {
+                notes.extend(self.remember_answers(&reader.order_answers()).await);
+            }
+
             let mut import = None;
-            if reader.kind() != ImportKind::Users {
-                let entry = ImportEntry { source, started_ms: self.gateway.clock().now_ms(), ..ImportEntry::default() };
+            if reader.kind() != ImportKind::Users && !is_check_only {
+                let started_ms = self.gateway.clock().now_ms();
+                let mut entry = ImportEntry { source, started_ms, ..ImportEntry::default() };
+                let sampled_types = inspected.preview.event_types.iter().map(|sampled| sampled.name.as_str());
+                let order_type = inspected.preview.orders.is_some().then_some("purchase");
+                add_event_types(&mut entry.event_types, order_type.into_iter().chain(sampled_types));
+                if self.gateway.principal().check_roles(Operation::ApplySchema).is_ok() {
+                    add_declarations(&mut entry.declarations, &earlier_schema, &self.gateway.current_schema());
+                }
                 match self.record_import(entry).await {
                     Ok(entry) => import = Some(entry),
                     // Storing rows needs no coordinator.
                     Err(error) => notes.push(format!("this import has no number to undo it by: {}", error.message)),
                 }
             }
+            let keeps_formats = self.gateway.newest_metadata().supports(Feature::UploadColumnFormats);
             let cursor = UploadCursor {
-                reader,
+                reader: if keeps_formats { reader } else { reader.for_older_nodes() },
                 import,
                 lists_store_items,
                 counts: ImportCounts::default(),
                 warnings: BTreeMap::new(),
+                orders,
             };
             Ok(self.describe_progress(cursor, Vec::new(), notes))
         })
@@ -137,7 +172,13 @@ impl<'a> ImportHandlers<'a> {
             }
             let mut outcome = match rows {
                 UploadRows::Events(rows) => self.store_events(rows, import_number, chunk_key).await?,
-                UploadRows::Orders(rows) => self.store_orders(rows, import_number, chunk_key, &warnings).await?,
+                UploadRows::Orders(chunk) => {
+                    let upload = cursor.orders.get_or_insert_default();
+                    if upload.is_checking {
+                        return self.check_chunk(cursor, *chunk).await;
+                    }
+                    self.store_orders(*chunk, upload, import_number, &warnings).await?
+                }
                 UploadRows::Items(rows) => self.store_items(rows, import_number).await?,
                 UploadRows::Users(rows) => self.store_users(rows).await?,
             };
@@ -162,14 +203,49 @@ impl<'a> ImportHandlers<'a> {
         })
     }
 
-    /// Inspects the start of a file and, if it has events or orders, looks up their items.
-    async fn inspect(self, operation: Operation, request: UploadRequest) -> Result<InspectedUpload> {
-        let mut inspected = self.gateway.admit(operation, self.inspect_head(request)).await?;
-        if inspected.reader.is_some() && !inspected.order_rows.is_empty() {
-            match self.match_with_catalog(&inspected.order_rows).await? {
-                Some(matcher) => inspected.show_matches(&matcher),
-                None => inspected.preview.notes.push(missing_role_note()),
+    /// Adds a chunk of orders to the sums. After the last, the upload goes back to the start to store them.
+    async fn check_chunk(self, mut cursor: UploadCursor, mut chunk: OrderChunk) -> Result<UploadProgress> {
+        let upload = cursor.orders.get_or_insert_default();
+        self.check_orders(&mut chunk, upload).await?;
+        let mut notes = if chunk.is_last { upload.check.notes() } else { Vec::new() };
+        if chunk.is_last && !upload.is_check_only {
+            if let Some(problem) = upload.problem() {
+                return Err(Error::invalid("file", format!("nothing was stored: {problem}")));
             }
+            notes.extend(self.remember_answers(&upload.check.implied_answers()).await);
+            upload.is_checking = false;
+            cursor.reader.rewind();
+        }
+        Ok(self.describe_progress(cursor, Vec::new(), notes))
+    }
+
+    /// Inspects the start of a file and, if it has events or orders, looks up their items.
+    async fn inspect(
+        self,
+        operation: Operation,
+        request: UploadRequest,
+    ) -> Result<(InspectedUpload, Option<OrderUpload>)> {
+        let may_have_items = request.options.kind.is_none_or(|kind| kind == ImportKind::Items);
+        let sampled = if may_have_items { self.sample_attributes().await } else { Ok(Default::default()) };
+        let collection = sampled.as_ref().cloned().unwrap_or_default();
+        let mut inspected = self.gateway.admit(operation, self.inspect_head(request, collection)).await?;
+        // A caller who may not read items cannot store them either.
+        if let Err(error) = sampled
+            && inspected.preview.kind == Some(ImportKind::Items)
+            && error.kind != ErrorKind::PermissionDenied
+        {
+            return Err(error);
+        }
+        let mut orders = None;
+        if let Some(mut chunk) = inspected.order_chunk.take() {
+            let upload = orders.insert(OrderUpload::default());
+            upload.has_two_passes = !chunk.is_last;
+            let (read_orders, matcher) = self.check_orders(&mut chunk, upload).await?;
+            inspected.show_orders(&read_orders, &chunk, matcher.as_ref());
+            let preview = &mut inspected.preview;
+            preview.notes.extend(matcher.is_none().then(missing_role_note).into_iter().chain(upload.check.notes()));
+            preview.orders = Some(upload.summary(chunk.is_last));
+            preview.problem = preview.problem.take().or_else(|| upload.problem());
         }
         if inspected.reader.is_some()
             && let Some(probe) = inspected.catalog_probe.take()
@@ -183,16 +259,18 @@ impl<'a> ImportHandlers<'a> {
                 Err(error) => inspected.preview.notes.push(format!("the items were not looked up: {}", error.message)),
             }
         }
-        Ok(inspected)
+        Ok((inspected, orders))
     }
 
-    async fn inspect_head(self, request: UploadRequest) -> Result<InspectedUpload> {
+    async fn inspect_head(self, request: UploadRequest, collection: CollectionAttributes) -> Result<InspectedUpload> {
         let UploadRequest { file, data, options } = request;
         let may_be_whole_file = file.size_bytes <= data.len() as u64;
         self.reserve_for_rows(&data, may_be_whole_file).await?;
         let schema = self.gateway.current_schema();
         let now_ms = self.gateway.event_time_ms();
-        block_in_place_if(true, || inspect_upload(file, options, decode_data(&data)?.into(), &schema, now_ms))
+        block_in_place_if(true, || {
+            inspect_upload(file, options, decode_data(&data)?.into(), &schema, collection, now_ms)
+        })
     }
 
     /// Reads a chunk's rows, and returns them with the advanced cursor. Adds all warnings so far to `warnings`.
@@ -229,12 +307,9 @@ impl<'a> ImportHandlers<'a> {
 
     /// Adds or replaces one event type in the schema, and returns the new revision.
     async fn declare_event_type(self, name: &str, event_type: EventType) -> Result<u64> {
-        // The upload goes on without this role, so the audit log must not record it as a change of the schema.
-        self.gateway.principal().check_roles(Operation::ApplySchema)?;
         let mut schema = (*self.gateway.current_schema()).clone();
         schema.types.insert(name.to_owned(), event_type);
-        let work = SchemaWriter::new(self.gateway).set_schema((&schema).into());
-        Ok(self.gateway.admit(Operation::ApplySchema, work).await?.revision)
+        self.declare(&schema).await
     }
 
     async fn store_events(
@@ -268,26 +343,8 @@ impl<'a> ImportHandlers<'a> {
         Ok(BatchResult { outcomes, warnings, ..BatchResult::default() })
     }
 
-    /// Stores the titles that order lines give to items without one, and then the lines' events.
-    async fn store_orders(
-        self,
-        rows: Vec<OrderRow>,
-        import: Option<u32>,
-        chunk_key: u64,
-        warnings: &ImportWarnings,
-    ) -> Result<SendOutcome> {
-        let matcher = self.match_with_catalog(&rows).await?;
-        match &matcher {
-            Some(matcher) => self.store_titles(matcher.title_updates(warnings), import, warnings).await?,
-            None => warnings.record_many(missing_role_note(), rows.len() as u64),
-        }
-        let matcher = matcher.unwrap_or_default();
-        let events = rows.into_iter().filter_map(|row| matcher.resolve(row, warnings)).collect();
-        self.store_events(events, import, chunk_key).await
-    }
-
     /// The outcome is reported in the warnings, because the counts are those of the lines' events.
-    async fn store_titles(
+    pub(super) async fn store_titles(
         self,
         rows: Vec<SourceRow<EntityUpdate<v1::Item>>>,
         import: Option<u32>,
@@ -360,22 +417,26 @@ impl<'a> ImportHandlers<'a> {
             offset: range.start,
             length: range.end - range.start,
         });
+        let percent_read = cursor.reader.percent_done();
+        let orders = cursor.orders.as_ref();
+        let summary = orders.map(|upload| upload.summary(!upload.is_checking || next.is_none()));
         UploadProgress {
             import: cursor.import.map(|import| import.number),
             kind: cursor.reader.kind(),
             next,
-            percent_done: cursor.reader.percent_done(),
+            percent_done: orders.map_or(percent_read, |upload| upload.percent_done(percent_read)),
             counts: cursor.counts,
             rejected,
             warnings: ImportWarning::from_counts(cursor.warnings),
             notes,
+            orders: summary,
         }
     }
 }
 
 /// Writes rows in batches. `check` rejects the records that would fail a whole batch. Nothing is retried here, because
 /// the client repeats a chunk that fails.
-async fn store_rows<T: ImportRecord, F: Future<Output = Result<BatchResult>>>(
+pub(super) async fn store_rows<T: ImportRecord, F: Future<Output = Result<BatchResult>>>(
     rows: Vec<SourceRow<T>>,
     mut check: impl FnMut(&T) -> Result<()>,
     mut write: impl FnMut(Vec<T>) -> F,
@@ -424,10 +485,6 @@ fn to_item_update(update: EntityUpdate<v1::Item>) -> Result<ItemUpdate> {
 
 fn to_user_update(update: EntityUpdate<v1::User>) -> Result<UserUpdate> {
     v1::UserUpdate::from(update).try_into()
-}
-
-fn missing_role_note() -> String {
-    format!("{CATALOG_NOT_READ}, because that needs the role catalog")
 }
 
 /// Returns the operation that stores rows of this kind.

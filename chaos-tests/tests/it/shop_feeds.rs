@@ -275,3 +275,22 @@ fn a_deleted_row_is_hidden_until_it_is_inserted_again() {
     shop.run("docent import items insert.jsonl", &[]);
     shop.assert_shown(&["1", "2"]);
 }
+
+#[test]
+fn a_spreadsheet_keeps_the_names_of_its_collection_and_hides_its_drafts() {
+    let shop = Shop::start();
+    shop.write("earlier.jsonl", r#"{"item_id":"jug","title":"Jug","attributes":{"Price":3,"In Stock":true}}"#);
+    shop.write(
+        "sheet.csv",
+        "SKU,Name,price,inStock,Image URL,Status\ncup,Cup,$5,yes,c.jpg,Active\npan,Pan,$7,no,,Draft\n",
+    );
+    shop.run("docent import items earlier.jsonl && docent import sheet.csv", &["Status is Draft"]);
+    shop.assert_shown_with("&filter=Price%3C10", &["cup", "jug"]);
+
+    crate::uploads::upload(&shop.cluster.client(0), "stock.csv", "sku,qty,status\ncup,0,active\npan,2,active\n");
+    shop.assert_shown_with("&filter=Price%3C10", &["cup", "jug", "pan"]);
+    let expected = json!({
+        "In Stock": "false", "Price": "5", "Price_currency": "$", "image": "c.jpg", "status": "active", "stock": "0"
+    });
+    assert_eq!(shop.get("items/cup")["attributes"], expected);
+}

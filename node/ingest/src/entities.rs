@@ -144,7 +144,9 @@ pub fn open_export<T: ReadableEntity>(input: InputFile) -> Result<EntitySource<T
 
 /// Opens MovieLens's `movies.csv`. The publication year is taken from the end of the title.
 pub fn open_movielens_movies(input: InputFile) -> Result<EntitySource<Item>> {
-    let mut source = open_items(input, UploadFormat::Csv, &EntityReadOptions::default())?;
+    let mut options = EntityReadOptions::default();
+    ",".clone_into(&mut options.dialect.delimiter);
+    let mut source = EntitySource::open(input, UploadFormat::Csv, &options, &ReadingPlan::default())?;
     source.reader = Box::new(rows::Movies(source.reader));
     Ok(source)
 }

@@ -146,7 +146,7 @@ fn ends_with_line_break(input: &InputFile) -> Result<bool> {
     loop {
         let buffer = text.fill_buf().map_err(|error| IngestError::read_failed(input.name(), &error))?;
         if buffer.is_empty() {
-            return Ok(last_byte == Some(b'\n'));
+            return Ok(matches!(last_byte, Some(b'\n' | b'\r')));
         }
         last_byte = buffer.last().copied();
         let length = buffer.len();

@@ -146,5 +146,7 @@ fn prices_and_dates_are_read_by_their_columns() {
     let text = "sku;name;price;weight;published\na;A;1.299;1,5;27.11.2026\nb;B;12,50 €;2;01.02.2026\n";
     let updates = read_text(text, UploadFormat::Csv, &EntityReadOptions::default());
     assert_eq!([0, 1].map(|row| attributes(&updates[row])), ["price=1299 weight=1.5", "price=12.50 EUR weight=2"]);
+    let grouped = read_text("sku,price\na,\"1,299\"\nb,80\n", UploadFormat::Csv, &EntityReadOptions::default());
+    assert_eq!(attributes(&grouped[0]), "price=1299");
     assert_eq!(updates[1].record.published_ms, crate::time::parse_date("2026-02-01").ok());
 }

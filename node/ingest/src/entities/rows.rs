@@ -7,13 +7,12 @@ use crate::cells;
 use crate::column_formats::ColumnFormats;
 use crate::columns::{ColumnMapping, FieldColumn};
 use crate::error::{IngestError, Result};
-use crate::numbers::NumberFormat::Comma;
-use crate::numbers::{Amount, WrittenNumber};
+use crate::numbers::{Amount, NumberFormat, WrittenNumber};
 use crate::records::{DelimitedReader, DelimitedRecord};
 use crate::row::RejectReason;
 use docent_types::store_row::STORE_CODE;
 use serde_json::Value;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 /// What the columns of a table become.
 pub(crate) struct RowLayout {
@@ -24,8 +23,8 @@ pub(crate) struct RowLayout {
     /// The indexes of RecBole's lists, such as `genre:token_seq`, with the separators that replace their spaces. See
     /// <https://recbole.io/docs/user_guide/data/atomic_files.html>.
     sequences: Vec<(usize, &'static str)>,
-    /// The indexes of the attributes whose numbers have a decimal comma.
-    decimal_commas: Vec<usize>,
+    /// The separators of the attributes that hold numbers, by index.
+    number_formats: BTreeMap<usize, NumberFormat>,
     has_store_rows: bool,
 }
 
@@ -48,23 +47,23 @@ impl RowLayout {
         let has_store_rows = attributes.iter().any(|(name, _)| name == STORE_CODE)
             && !columns.has_field("user_id")
             && !CONTENT_FIELDS.iter().any(|field| columns.has_field(field));
-        RowLayout { columns, fields, attributes, sequences, decimal_commas: Vec::new(), has_store_rows }
+        RowLayout { columns, fields, attributes, sequences, number_formats: BTreeMap::new(), has_store_rows }
     }
 
-    /// Finds the attributes of items whose numbers have a decimal comma.
+    /// Settles the separators of the attributes that hold numbers.
     ///
     /// # Errors
     /// The separators of a price are ambiguous.
     pub(super) fn settle_numbers(&mut self, formats: &ColumnFormats, collection: &CollectionAttributes) -> Result<()> {
-        for (name, index) in self.attributes.iter().filter(|_| self.columns.has_field("item_id")) {
+        for (name, index) in &self.attributes {
             let column = self.columns.header().get(*index).cloned().unwrap_or_else(|| (index + 1).to_string());
-            let has_decimal_commas = match find_meaning(name).0 {
-                _ if collection.is_declared_as_text(name) => false,
-                Meaning::Price | Meaning::RegularPrice | Meaning::SalePrice => formats.numbers(&column)? == Comma,
-                Meaning::Stock => formats.numbers(&column).is_ok_and(|format| format == Comma),
-                _ => formats.has_decimal_commas(&column),
+            let format = match find_meaning(name).0 {
+                _ if collection.is_declared_as_text(name) => None,
+                Meaning::Price | Meaning::RegularPrice | Meaning::SalePrice => Some(formats.numbers(&column)?),
+                Meaning::Stock => formats.numbers(&column).ok(),
+                _ => formats.numbers_with_commas(&column),
             };
-            self.decimal_commas.extend(has_decimal_commas.then_some(*index));
+            self.number_formats.extend(format.map(|format| (*index, format)));
         }
         Ok(())
     }
@@ -77,8 +76,11 @@ impl RowLayout {
         let mut values = EntityValues::default();
         for (name, index) in &self.attributes {
             let Some(text) = cells.get(*index).map(|text| text.trim()) else { continue };
-            let value = if self.decimal_commas.contains(index) && WrittenNumber::read(text).is_some() {
-                Some(with_decimal_point(text).map_err(|message| RejectReason::for_field(name, message))?)
+            let format = self.number_formats.get(index).copied().unwrap_or_default();
+            let needs_rewriting =
+                format == NumberFormat::Comma || (format == NumberFormat::Point && text.contains(','));
+            let value = if needs_rewriting && WrittenNumber::read(text).is_some() {
+                Some(rewrite_number(text, format).map_err(|message| RejectReason::for_field(name, message))?)
             } else {
                 (!is_null(text)).then(|| text.to_owned())
             };
@@ -101,9 +103,9 @@ impl RowLayout {
     }
 }
 
-/// Rewrites a number that has a decimal comma, and keeps its currency.
-fn with_decimal_point(text: &str) -> Result<String, String> {
-    let Amount { digits, currency } = Comma.parse_amount(text)?;
+/// Rewrites a number with a decimal point and no other separator, and keeps its currency.
+fn rewrite_number(text: &str, format: NumberFormat) -> Result<String, String> {
+    let Amount { digits, currency } = format.parse_amount(text)?;
     let Some(currency) = currency else { return Ok(digits) };
     // Beside a currency, three decimals could be taken for thousands.
     let has_three_decimals = digits.split_once('.').is_some_and(|(_, decimals)| decimals.len() == 3);

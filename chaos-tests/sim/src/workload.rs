@@ -24,7 +24,7 @@ pub const ITEM_COUNT: u64 = 16;
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(4_000);
 /// The range of a client's pause between two calls, in milliseconds.
 const PAUSE_MS: (u64, u64) = (30, 150);
-/// The size of a long attribute, just below the limit of 2,048 bytes.
+/// The size of a long attribute, which every format accepts.
 const LONG_ATTRIBUTE_BYTES: usize = 2_000;
 /// The percentage of calls that write a profile with long attributes, in runs that use them.
 const LONG_PROFILE_PERCENT: u8 = 10;

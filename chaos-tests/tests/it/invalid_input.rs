@@ -68,7 +68,7 @@ fn check_invalid_events(client: &NodeClient) {
     assert_event_rejected(client, "empty user", &event(|e| e["user_id"] = json!("")), "user_id");
     assert_event_rejected(client, "long user", &event(|e| e["user_id"] = json!(long)), "user_id");
     assert_event_rejected(client, "empty item", &event(|e| e["item_id"] = json!("")), "item_id");
-    assert_event_rejected(client, "long event id", &event(|e| e["event_id"] = json!("e".repeat(65))), "event_id");
+    assert_event_rejected(client, "long event id", &event(|e| e["event_id"] = json!("e".repeat(257))), "event_id");
     assert_event_rejected(client, "infinite value", &event(|e| e["value"] = json!(1e300)), "value");
     assert_event_rejected(
         client,

@@ -24,6 +24,7 @@ fn costly_requests_are_served_within_bounds_and_wrong_types_are_reported() {
     let client = cluster.client(0);
 
     a_comparison_with_values_of_another_type_warns(&client);
+    what_large_shops_bring_is_accepted(&client);
     put_large_items(&client);
     a_batch_does_not_wait_for_its_own_memory(&client);
     a_patch_of_many_large_items_is_applied_in_order(&client);
@@ -50,6 +51,26 @@ fn a_comparison_with_values_of_another_type_warns(client: &NodeClient) {
     let response = must(cheap());
     assert_eq!(item_ids(&response), ["spork"]);
     assert!(!response["warnings"].to_string().contains("is compared with"), "{response}");
+}
+
+fn what_large_shops_bring_is_accepted(client: &NodeClient) {
+    let mut schema = must(client.get("/v1/schema"));
+    schema["item_attributes"] = json!({ "fits": "tags", "embedding": "vector 3072" });
+    must(client.put("/v1/schema", &schema));
+    let vehicles: Vec<String> = (0..2_000).map(|at| format!("Make Model {at} 2.0 TDI")).collect();
+    let mut attributes = json!({ "fits": vehicles, "embedding": vec![-0.012_345_678_901_234_5; 3_072] });
+    for at in 0..500 {
+        attributes[format!("column{at}")] = json!("x");
+    }
+    must(client.put("/v1/items/part", &json!({ "description": "word ".repeat(20_000), "attributes": attributes })));
+    must(client.patch("/v1/items/part", &json!({ "attributes": { "price": 9 } })));
+    let event = json!({ "event_id": "e".repeat(200), "user_id": "mechanic", "item_id": "part" });
+    assert_eq!(must(client.post("/v1/events", &json!({ "events": [event] })))["accepted"], 1);
+
+    let ids: Vec<String> = (0..1_000).map(|at| format!("'gid://shopify/ProductVariant/4000000000{at:04}'")).collect();
+    let filter = format!("id in [{}, 'part'] and fits == 'Make Model 1999 2.0 TDI'", ids.join(", "));
+    assert_eq!(item_ids(&must(client.post("/v1/recommend", &json!({ "user_id": "u", "filter": filter })))), ["part"]);
+    must(client.delete("/v1/items/part"));
 }
 
 fn put_large_items(client: &NodeClient) {

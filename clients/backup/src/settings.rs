@@ -11,7 +11,7 @@ use docent_types::ErrorKind;
 use docent_types::import::ImportEntry;
 use serde::{Deserialize, Serialize};
 
-/// The size limit of the settings as JSON. Scenarios can take 4 MB, or seven times that if every character must be
+/// The size limit of the settings as JSON. Scenarios can take 4 MiB, or seven times that if every character must be
 /// escaped.
 const MAX_SETTINGS_BYTES: usize = 60 << 20;
 const PAGE_BYTES: usize = 1 << 20;
@@ -93,10 +93,8 @@ mod tests {
 
     #[test]
     fn the_largest_scenarios_are_within_the_limit() {
-        use docent_types::rules::{MAX_BOOSTS, MAX_FILTER_BYTES, MAX_PINS, MAX_RESERVES, MAX_SCENARIOS};
-        let scenario_bytes =
-            (2 + MAX_BOOSTS + MAX_RESERVES) * MAX_FILTER_BYTES + MAX_PINS * docent_types::limits::MAX_ID_BYTES;
-        let scenarios = r"\u0001".repeat(MAX_SCENARIOS * scenario_bytes);
+        // The coordinators allow a collection's whole configuration 4 MiB.
+        let scenarios = r"\u0001".repeat(4 << 20);
         let settings =
             BackupSettings { schema: String::new(), scenarios, schedules: String::new(), imports: Vec::new() };
         assert!(serde_json::to_vec(&settings).unwrap().len() <= MAX_SETTINGS_BYTES);

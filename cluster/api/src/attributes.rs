@@ -4,7 +4,7 @@
 //! attribute gets the JSON type that corresponds to its declaration in the schema.
 
 use crate::patterns;
-use docent_types::limits::{MAX_TEXT_BYTES, MAX_USER_LIST_BYTES, MAX_VECTOR_BYTES};
+use docent_types::limits::{MAX_ATTRIBUTE_BYTES, MAX_TEXT_BYTES};
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::{AttributeType, NUMBER_SEPARATOR, TAG_SEPARATOR, parse_number};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
@@ -115,8 +115,8 @@ impl PartialSchema for AttributeValue {
     fn schema() -> RefOr<Schema> {
         let description = format!(
             "A string, a number, true or false, or a list of strings or of numbers. It is stored as text (`9.5`, \
-             `true`, `red|blue`, `52.5,13.4`) of at most {MAX_TEXT_BYTES} bytes, {MAX_VECTOR_BYTES} for an item's \
-             list of numbers, or {MAX_USER_LIST_BYTES} for a user's list of strings. \
+             `true`, `red|blue`, `52.5,13.4`) of at most {MAX_ATTRIBUTE_BYTES} bytes, or {MAX_TEXT_BYTES} in a \
+             context. \
              Responses give an attribute in the type that the schema declares. They give the stored \
              text for a context, an undeclared attribute, a value that does not match its type, and an integer that \
              has leading zeros or exceeds 64 bits."
@@ -235,9 +235,8 @@ impl<'de> Visitor<'de> for AttributeTextVisitor {
                 Some(_) => joined.push(if is_text { '|' } else { ',' }),
             }
             joined.push_str(&text);
-            let max_bytes = if is_text { MAX_USER_LIST_BYTES } else { MAX_VECTOR_BYTES };
-            if joined.len() > max_bytes {
-                return Err(A::Error::custom(format!("the list is longer than {max_bytes} bytes as text")));
+            if joined.len() > MAX_ATTRIBUTE_BYTES {
+                return Err(A::Error::custom(format!("the list is longer than {MAX_ATTRIBUTE_BYTES} bytes as text")));
             }
         }
         joined.shrink_to_fit();
@@ -341,7 +340,7 @@ mod tests {
         for wrong in ["null", "{\"a\": 1}", "[1, \"a\"]", "[[1]]", "[\"a|b\"]"] {
             assert!(text(wrong).is_err(), "{wrong}");
         }
-        assert!(text(&format!("[{}\"a\"]", "\"a\",".repeat(20_000))).unwrap_err().contains("32768 bytes"));
-        assert!(text(&format!("[{}1]", "1,".repeat(20_000))).unwrap_err().contains("38400 bytes"));
+        assert!(text(&format!("[{}\"a\"]", "\"a\",".repeat(70_000))).unwrap_err().contains("131072 bytes"));
+        assert!(text(&format!("[{}1]", "1,".repeat(70_000))).unwrap_err().contains("131072 bytes"));
     }
 }

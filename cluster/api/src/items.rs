@@ -31,7 +31,7 @@ pub struct Item {
     /// Categories, at most 64 of 1 to 256 bytes.
     #[serde(default, deserialize_with = "list::bounded")]
     pub categories: Vec<String>,
-    /// Description, at most 16,384 bytes.
+    /// Description, at most 262,144 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
     /// Time of publication, which may be before 1970. Responses give it in RFC 3339 format.
@@ -43,7 +43,7 @@ pub struct Item {
     /// Time from which the item is no longer recommended. Default: never.
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "time::text")]
     pub expires_at: Option<Timestamp>,
-    /// Attributes, such as the price: at most 64 names of 1 to 64 bytes.
+    /// Attributes, such as the price: at most 1,000 names of 1 to 64 bytes.
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, AttributeValue>)]
     pub attributes: Attributes,

@@ -33,10 +33,6 @@ pub(crate) const FILE_NAME: &str = r"^[^\x00-\x1f\x7f-\x9f]*$";
 pub(crate) const DELIMITER: &str = r#"^[^"\r\n]*$"#;
 /// A string in a list of an attribute. The stored text separates them by bars.
 pub(crate) const TAG: &str = "^[^|]*$";
-/// A stored list of strings.
-pub(crate) const TAG_LIST: &str = "[|]";
-/// A stored list of numbers.
-pub(crate) const NUMBER_LIST: &str = "^[0-9.+eE -]*,[0-9,.+eE -]*$";
 /// Keys with dots between them.
 pub(crate) const PROPERTY_PATH: &str = r"^[^.]+(\.[^.]+)*$";
 /// The name of a tracked event, which needs a letter or a digit of any script.

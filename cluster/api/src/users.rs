@@ -24,7 +24,7 @@ pub struct User {
     #[serde(default, deserialize_with = "ids::optional", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<ids::Id>)]
     pub user_id: Option<String>,
-    /// Attributes, such as the country: at most 64 names of 1 to 64 bytes.
+    /// Attributes, such as the country: at most 1,000 names of 1 to 64 bytes.
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, AttributeValue>)]
     pub attributes: Attributes,
@@ -147,7 +147,7 @@ pub struct Profile {
     #[serde(deserialize_with = "ids::required")]
     #[schema(value_type = ids::Id)]
     pub user_id: String,
-    /// Attributes, which replace all previous ones: at most 64 names of 1 to 64 bytes.
+    /// Attributes, which replace all previous ones: at most 1,000 names of 1 to 64 bytes.
     #[serde(default, deserialize_with = "attributes::texts")]
     #[schema(value_type = BTreeMap<String, AttributeValue>)]
     pub attributes: BTreeMap<String, String>,

@@ -227,7 +227,7 @@ mod tests {
             EventId::new(form(IdKind::Event, &"x".repeat(64))).unwrap();
         }
         for (kind, id) in
-            [(IdKind::User, "~".repeat(257)), (IdKind::Event, "~".repeat(65)), (IdKind::Session, "".into())]
+            [(IdKind::User, "~".repeat(257)), (IdKind::Event, "~".repeat(257)), (IdKind::Session, "".into())]
         {
             assert_eq!(cipher(1).pseudonymize(kind, &id).unwrap_err().field.as_deref(), Some(kind.field()));
         }

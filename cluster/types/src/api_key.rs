@@ -3,7 +3,7 @@
 use crate::codec::FieldSince34;
 use crate::event::validate_name;
 use crate::experiment::DEFAULT_REFUND_TYPES;
-use crate::limits::{MAX_ATTRIBUTES, MAX_ID_BYTES, MAX_NAME_BYTES};
+use crate::limits::{MAX_CONTEXT_ENTRIES, MAX_ID_BYTES, MAX_NAME_BYTES};
 use crate::rules::validate_list;
 use crate::schedule::check_name;
 use crate::schema::{MAX_TYPES, Schema};
@@ -249,7 +249,7 @@ impl BrowserScope {
         })?;
         validate_list("scenarios", Some(&self.scenarios), MAX_SCOPE_ENTRIES, |name, _| check_name(name))?;
         validate_list("event_types", Some(&self.event_types), MAX_TYPES, |name, _| validate_name("type", name))?;
-        validate_list("attributes", Some(&self.attributes), MAX_ATTRIBUTES, |name, _| validate_name("name", name))
+        validate_list("attributes", Some(&self.attributes), MAX_CONTEXT_ENTRIES, |name, _| validate_name("name", name))
     }
 }
 

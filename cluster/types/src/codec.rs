@@ -56,7 +56,12 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
 
 /// Encodes `value` as if an added field were set in it. Tests also use this to check that a type can grow.
 pub fn encode_numbered<T: Serialize>(value: &T) -> Bytes {
-    encoder::encode(NUMBERED_FIELDS_FORMAT, &|encoder| value.serialize(encoder))
+    encode_in_format(NUMBERED_FIELDS_FORMAT, value)
+}
+
+/// Encodes `value` in `min_format`, or in a later one if its fields need that.
+pub(crate) fn encode_in_format<T: Serialize>(min_format: u8, value: &T) -> Bytes {
+    encoder::encode(min_format, &|encoder| value.serialize(encoder))
 }
 
 /// Returns the format that a reader of an encoded value must support.

@@ -227,15 +227,14 @@ pub fn validate_timestamp(timestamp_ms: i64, now_ms: i64) -> Result<()> {
     Ok(())
 }
 
-/// Checks the number of entries in a map of attributes, and the lengths of its keys and values.
+/// Checks the number of entries in a context, and the lengths of its keys and values.
 pub fn validate_attributes(field: &str, map: &BTreeMap<String, String>) -> Result<()> {
-    validate_attributes_with_limit(field, map, |_| limits::MAX_TEXT_BYTES)
+    validate_attributes_with_limit(field, map, limits::MAX_CONTEXT_ENTRIES, |_| limits::MAX_TEXT_BYTES)
 }
 
 /// Checks the size of all attribute values of an item or a user together.
-pub(crate) fn validate_total_size(attributes: &BTreeMap<String, String>) -> Result<()> {
+pub(crate) fn validate_total_size(attributes: &BTreeMap<String, String>, max: usize) -> Result<()> {
     let bytes: usize = attributes.values().map(String::len).sum();
-    let max = limits::MAX_TOTAL_ATTRIBUTE_BYTES;
     if bytes > max {
         let message = format!("the attribute values have {bytes} bytes in total; at most {max} are allowed");
         return Err(Error::invalid("attributes", message));
@@ -243,16 +242,17 @@ pub(crate) fn validate_total_size(attributes: &BTreeMap<String, String>) -> Resu
     Ok(())
 }
 
-/// Like [`validate_attributes`], but `max_bytes` gives the length limit of each value.
+/// Like [`validate_attributes`], but with other limits. `max_bytes` gives that of each value.
 pub(crate) fn validate_attributes_with_limit(
     field: &str,
     map: &BTreeMap<String, String>,
+    max_entries: usize,
     max_bytes: fn(&str) -> usize,
 ) -> Result<()> {
-    if map.len() > limits::MAX_ATTRIBUTES {
+    if map.len() > max_entries {
         return Err(Error::invalid(
             field,
-            format!("{field} has {} entries; at most {} are allowed", map.len(), limits::MAX_ATTRIBUTES),
+            format!("{field} has {} entries; at most {max_entries} are allowed", map.len()),
         ));
     }
     for (key, value) in map {

@@ -118,7 +118,7 @@ text_id!(
     ItemId, "item_id", |text| check_length(text, "item id", limits::MAX_ID_BYTES)
 );
 text_id!(
-    /// The id that a client gives an event, 1 to 64 bytes, or its [`pseudonym`]. Two events with the same id and user
+    /// The id that a client gives an event, 1 to 256 bytes, or its [`pseudonym`]. Two events with the same id and user
     /// are duplicates.
     EventId, "event_id", |text| check_id_or_pseudonym(text, "event id", limits::MAX_EVENT_ID_BYTES)
 );
@@ -203,7 +203,7 @@ mod tests {
         assert!(ItemId::new("x".repeat(256)).is_ok());
         let error = ItemId::new("x".repeat(257)).unwrap_err();
         assert!(error.message.contains("257"), "{error}");
-        assert!(EventId::new("x".repeat(65)).is_err());
+        assert!(EventId::new("x".repeat(257)).is_err());
         assert!(CollectionName::new("Upper").is_err());
         assert!(CollectionName::new("shop-1").is_ok());
     }

@@ -17,7 +17,7 @@ pub struct Item {
     pub title: Option<String>,
     /// Categories, at most 64, each 1 to 256 bytes.
     pub categories: Vec<String>,
-    /// A description, at most 16,384 bytes.
+    /// A description, at most 256 KiB.
     pub description: Option<String>,
     /// Publication time in milliseconds since 1970; may be negative.
     pub published_ms: Option<i64>,
@@ -62,9 +62,16 @@ impl Item {
 
     /// Validates all fields except the id, which its constructor validates.
     pub fn validate(&self) -> Result<()> {
+        limits::RecordLimits::CURRENT.validate_item(self)
+    }
+}
+
+impl limits::RecordLimits {
+    /// Like [`Item::validate`], with these limits.
+    pub fn validate_item(&self, item: &Item) -> Result<()> {
         for (field, text, max_bytes) in [
-            ("title", &self.title, limits::MAX_TEXT_BYTES),
-            ("description", &self.description, limits::MAX_DESCRIPTION_BYTES),
+            ("title", &item.title, limits::MAX_TEXT_BYTES),
+            ("description", &item.description, self.max_description_bytes),
         ] {
             if let Some(text) = text
                 && text.len() > max_bytes
@@ -75,24 +82,24 @@ impl Item {
                 ));
             }
         }
-        if self.categories.len() > limits::MAX_CATEGORIES {
+        if item.categories.len() > limits::MAX_CATEGORIES {
             return Err(Error::invalid(
                 "categories",
                 format!(
                     "the item has {} categories; at most {} are allowed",
-                    self.categories.len(),
+                    item.categories.len(),
                     limits::MAX_CATEGORIES
                 ),
             ));
         }
-        if let (Some(from), Some(until)) = (self.available_from_ms, self.expires_ms)
+        if let (Some(from), Some(until)) = (item.available_from_ms, item.expires_ms)
             && until <= from
         {
             return Err(Error::invalid("expires_at", "expires_at must be after available_from"));
         }
-        self.categories.iter().try_for_each(|category| validate_category("categories", category))?;
-        validate_attributes_with_limit("attributes", &self.attributes, max_value_bytes)?;
-        validate_total_size(&self.attributes)
+        item.categories.iter().try_for_each(|category| validate_category("categories", category))?;
+        validate_attributes_with_limit("attributes", &item.attributes, self.max_attributes, self.max_item_value_bytes)?;
+        validate_total_size(&item.attributes, self.max_total_attribute_bytes)
     }
 }
 
@@ -102,13 +109,6 @@ pub fn validate_category(field: &str, category: &str) -> Result<()> {
         return Err(Error::invalid(field, format!("{field} must have 1 to {} bytes", limits::MAX_CATEGORY_BYTES)));
     }
     Ok(())
-}
-
-/// Returns the length limit of an attribute value, which is higher for a list of numbers. The value's characters
-/// decide, because a shard has no schema when it applies a command.
-fn max_value_bytes(value: &str) -> usize {
-    let is_numbers = value.contains(',') && value.bytes().all(|byte| b"0123456789,.-+eE ".contains(&byte));
-    if is_numbers { limits::MAX_VECTOR_BYTES } else { limits::MAX_TEXT_BYTES }
 }
 
 /// A partial update of an [`Item`]. An outer `None` keeps the current value; an inner `None` clears it.
@@ -196,16 +196,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_numbers_may_be_longer_than_a_text_and_all_attributes_together_stay_bounded() {
+    fn the_longest_vector_fits_and_all_attributes_together_stay_bounded() {
         let rejected_field = |values: &[&str]| {
             let attributes = ('a'..).zip(values).map(|(name, value)| (name.into(), (*value).to_owned())).collect();
             Item { attributes, ..Item::stub(ItemId::new("i").unwrap()) }.validate().err().and_then(|error| error.field)
         };
-        let longest = vec!["-1.2345678901234567e-100"; 1_536].join(",");
-        assert_eq!(rejected_field(&[&*longest; 3]), None);
-        assert_eq!(rejected_field(&[&*longest; 4]).as_deref(), Some("attributes"));
-        for wrong in [longest.repeat(2), "a,".repeat(1_025), "1".repeat(2_049)] {
-            assert_eq!(rejected_field(&[&wrong]).as_deref(), Some("attributes.a"));
-        }
+        let longest = vec!["-1.2345678901234567e-100"; 4_096].join(",");
+        assert_eq!(rejected_field(&[&*longest; 5]), None);
+        assert_eq!(rejected_field(&[&*longest; 6]).as_deref(), Some("attributes"));
+        assert_eq!(rejected_field(&[&longest.repeat(2)]).as_deref(), Some("attributes.a"));
     }
 }

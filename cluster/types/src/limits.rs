@@ -3,27 +3,25 @@
 /// The maximum length of a user, item, session or recommendation id.
 pub const MAX_ID_BYTES: usize = 256;
 /// The maximum length of an event id.
-pub const MAX_EVENT_ID_BYTES: usize = 64;
+pub const MAX_EVENT_ID_BYTES: usize = 256;
 /// The maximum length of an event type, or of a context or attribute key.
 pub const MAX_NAME_BYTES: usize = 64;
 /// The maximum length of a category. It fits a path of several levels in a script with three bytes to a letter.
 pub const MAX_CATEGORY_BYTES: usize = 256;
-/// The maximum length of a title, an attribute value or a context value.
+/// The maximum length of a title or a context value.
 pub const MAX_TEXT_BYTES: usize = 2_048;
-/// The maximum length of an item attribute that is a list of numbers. It fits the longest vector at full `f64`
-/// precision.
-pub const MAX_VECTOR_BYTES: usize = 25 * crate::schema::attribute::MAX_VECTOR_LENGTH as usize;
-/// The maximum length of a user attribute that is a list of tags, such as muted channels.
-pub const MAX_USER_LIST_BYTES: usize = 32 << 10;
-/// The limit on all attribute values of an item or a user together. Vectors and long lists count towards it, so they do
-/// not raise a record's maximum size.
-pub const MAX_TOTAL_ATTRIBUTE_BYTES: usize = MAX_ATTRIBUTES * MAX_TEXT_BYTES;
+/// The maximum length of one attribute of an item or a user, such as a list of tags or a vector.
+pub const MAX_ATTRIBUTE_BYTES: usize = 128 << 10;
+/// The maximum length of all attribute values of an item or a user together.
+pub const MAX_TOTAL_ATTRIBUTE_BYTES: usize = 512 << 10;
 /// The maximum length of an item's description.
-pub const MAX_DESCRIPTION_BYTES: usize = 16_384;
+pub const MAX_DESCRIPTION_BYTES: usize = 256 << 10;
 /// The maximum number of categories of an item.
 pub const MAX_CATEGORIES: usize = 64;
-/// The maximum number of an event's context entries, and of a user's or an item's attributes.
-pub const MAX_ATTRIBUTES: usize = 64;
+/// The maximum number of a user's or an item's attributes.
+pub const MAX_ATTRIBUTES: usize = 1_000;
+/// The maximum number of entries in the context of an event or a request.
+pub const MAX_CONTEXT_ENTRIES: usize = 64;
 /// The maximum number of events, users or items in one batch.
 pub const MAX_BATCH_SIZE: usize = 10_000;
 /// The maximum size of a request.
@@ -70,3 +68,28 @@ pub const MAX_BUY_AGAIN_TYPES: usize = 16;
 pub const MAX_REQUEST_TIME_AHEAD_MS: i64 = 366 * 86_400_000;
 /// The maximum length of a collection's name.
 pub const MAX_COLLECTION_NAME_BYTES: usize = 63;
+
+const _: () = assert!(
+    25 * crate::schema::attribute::MAX_VECTOR_LENGTH as usize <= MAX_ATTRIBUTE_BYTES,
+    "the longest vector must fit at the full precision of an f64"
+);
+
+/// The limits that a shard checks when it changes an item or a user. They depend on the format of the log entry.
+#[derive(Debug)]
+pub struct RecordLimits {
+    pub(crate) max_description_bytes: usize,
+    pub max_attributes: usize,
+    pub max_total_attribute_bytes: usize,
+    pub(crate) max_item_value_bytes: fn(&str) -> usize,
+    pub(crate) max_user_value_bytes: fn(&str) -> usize,
+}
+
+impl RecordLimits {
+    pub const CURRENT: RecordLimits = RecordLimits {
+        max_description_bytes: MAX_DESCRIPTION_BYTES,
+        max_attributes: MAX_ATTRIBUTES,
+        max_total_attribute_bytes: MAX_TOTAL_ATTRIBUTE_BYTES,
+        max_item_value_bytes: |_| MAX_ATTRIBUTE_BYTES,
+        max_user_value_bytes: |_| MAX_ATTRIBUTE_BYTES,
+    };
+}

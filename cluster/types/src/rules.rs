@@ -16,7 +16,7 @@ use std::ops::RangeInclusive;
 pub use crate::request_options::BusinessRules;
 
 /// The maximum length of a filter expression.
-pub const MAX_FILTER_BYTES: usize = 4_096;
+pub const MAX_FILTER_BYTES: usize = 128 << 10;
 /// The maximum length of a rule's condition. Every request parses those of all its rules.
 pub const MAX_CONDITION_BYTES: usize = 1_024;
 /// The maximum number of entries in `filters`.
@@ -241,7 +241,12 @@ impl BusinessRules {
 pub(crate) fn check_filter_size(field: &str, text: &str) -> Result<()> {
     match text.len() {
         ..=MAX_FILTER_BYTES => Ok(()),
-        bytes => Err(Error::invalid(field, format!("the {field} has {bytes} bytes; at most {MAX_FILTER_BYTES}"))),
+        bytes => Err(Error::invalid(
+            field,
+            format!(
+                "the {field} has {bytes} bytes; at most {MAX_FILTER_BYTES}. Send a long list of ids as `candidates`"
+            ),
+        )),
     }
 }
 

@@ -6,7 +6,6 @@ use crate::event::{validate_attributes_with_limit, validate_total_size};
 use crate::id::{ItemId, UserId};
 use crate::limits;
 use crate::opt_out_periods::OptOutPeriods;
-use crate::schema::attribute::TAG_SEPARATOR;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -132,17 +131,20 @@ impl UserChange {
     }
 }
 
-/// Checks the number and the sizes of a user's attributes. A list of tags may be longer than other values.
+/// Checks the number and the sizes of a user's attributes.
 ///
 /// # Errors
 /// `Invalid` for the field `attributes`, or for one of its entries.
 pub fn validate_user_attributes(attributes: &BTreeMap<String, String>) -> Result<()> {
-    validate_attributes_with_limit("attributes", attributes, max_value_bytes)?;
-    validate_total_size(attributes)
+    limits::RecordLimits::CURRENT.validate_user_attributes(attributes)
 }
 
-fn max_value_bytes(value: &str) -> usize {
-    if value.contains(TAG_SEPARATOR) { limits::MAX_USER_LIST_BYTES } else { limits::MAX_TEXT_BYTES }
+impl limits::RecordLimits {
+    /// Like [`validate_user_attributes`], with these limits.
+    pub fn validate_user_attributes(&self, attributes: &BTreeMap<String, String>) -> Result<()> {
+        validate_attributes_with_limit("attributes", attributes, self.max_attributes, self.max_user_value_bytes)?;
+        validate_total_size(attributes, self.max_total_attribute_bytes)
+    }
 }
 
 /// Checks the size of a block list.

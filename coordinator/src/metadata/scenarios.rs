@@ -71,6 +71,7 @@ impl CollectionEditor<'_> {
                 (Some(_), None) => self.check_scenario_is_unused(&name)?,
                 (old, Some(rules)) => {
                     rules.validate()?;
+                    self.cluster.check_filter_limits(&rules)?;
                     let revision = old.map_or(1, |old| old.revision + u64::from(old.rules != rules));
                     scenarios.insert(name, Arc::new(Scenario { revision, rules }));
                 }

@@ -47,9 +47,11 @@ use docent_shard::lifecycle::split::SplitPhase;
 use docent_shard::users::erasure_list::FilteredChunk;
 use docent_shard::users::order_owners::{imported_placement_keys, search_orders};
 use docent_shard::users::purge::read_receipt;
+use docent_types::Slot;
 use docent_types::backup::{BackupRecords, RestoreId};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::item::ItemState;
+use docent_types::order::Order;
 use docent_types::{CollectionId, Error, ErrorKind, ItemId, LogPosition, Result, ShardId, UserId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -248,6 +250,20 @@ impl ShardService {
                     users.machine.read_orders(view, &reads)
                 });
                 Ok(ShardResponse::HeldOrders(read.await?))
+            }
+            ShardRequest::PreviewOrders { shard, orders } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let read = read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
+                    users.machine.preview_orders(view, &orders)
+                });
+                Ok(ShardResponse::OrderOutcomes(read.await?))
+            }
+            ShardRequest::ReadReplaced { shard, user_id } => {
+                let (replica, users) = self.replicas.user_replica(shard)?;
+                let read = read_blocking_at_leader(&replica, self.threads, deadline, move |view| {
+                    users.machine.replaced_events(view, &user_id)
+                });
+                Ok(ShardResponse::Replaced(read.await?))
             }
             ShardRequest::ListShardRevisions => {
                 let replicas = self.replicas.owning_slots();
@@ -495,20 +511,44 @@ impl ShardService {
             })?;
         }
         let rejected = RejectedEvents::find(&replica, &users, &command, deadline).await?;
+        let rejected_orders = rejected.orders_in(&command);
         rejected.remove_from(&mut command)?;
+        // Only the anonymous form of an erased order may enter the log.
+        let holder = |order: &Order| users.machine.hasher().order_holder(order.owner.as_str());
+        let mut erased_orders = Vec::from_iter(rejected_orders.iter().map(|order| (holder(order), order.clone())));
+        if let UserCommand::CorrectErasedOrders(orders) = command.innermost() {
+            erased_orders.clone_from(orders);
+            command = UserCommand::CorrectErasedOrders(Vec::new());
+        }
+        if !erased_orders.is_empty() {
+            let read = replica.read_at_leader(deadline, |view| users.machine.anonymize_orders(view, &erased_orders));
+            let (corrections, _) = read.await?;
+            if !corrections.is_empty() {
+                let command = Box::new(UserCommand::CorrectErasedOrders(corrections));
+                let correction =
+                    UserCommand::KeepResults { slot: Slot(replica.slots.first), contributions: Vec::new(), command };
+                replica.propose(codec::encode(&correction), deadline).await?;
+            }
+        }
         if matches!(command.innermost(), UserCommand::DeleteUser { .. }) {
             let collection = self.collections.get(shard.collection)?;
             let rules = ResultRules::current(&collection, &users);
             command = Box::pin(rules.keep_results(&replica, command, self.threads, deadline)).await?;
         }
-        let payload = codec::encode(&command);
+        let payload = if command.may_change_attributes() {
+            self.collections.cluster_metadata().encode_with_limits(&command)
+        } else {
+            codec::encode(&command)
+        };
         // The memory is freed while it is still in the processor's cache, and is not held during replication.
         drop(command);
         let (position, bytes) = replica.propose(payload, deadline).await?;
         match codec::decode("a write's outcome", &bytes)? {
             UserOutcome::Restoring => Err(restoring_error(shard)),
             UserOutcome::NotServing => Err(replica.paused_write_error(deadline).await),
-            outcome => Ok(ShardResponse::WroteUsers { position, outcome: rejected.insert_into(outcome) }),
+            outcome => {
+                Ok(ShardResponse::WroteUsers { position, outcome: rejected.insert_into(outcome, &rejected_orders) })
+            }
         }
     }
 
@@ -562,7 +602,8 @@ impl ShardService {
                 holders: replica.item_holders(),
             });
         };
-        let (position, bytes) = replica.propose(codec::encode(&command), deadline).await?;
+        let (position, bytes) =
+            replica.propose(self.collections.cluster_metadata().encode_with_limits(&command), deadline).await?;
         match codec::decode("a write's outcome", &bytes)? {
             ItemOutcome::Restoring => Err(restoring_error(shard)),
             ItemOutcome::NotServing => Err(replica.paused_write_error(deadline).await),

@@ -115,6 +115,10 @@ impl LocalCollections {
         LocalCollections { cluster_metadata, by_id: RwLock::default() }
     }
 
+    pub(crate) fn cluster_metadata(&self) -> Arc<ClusterMetadata> {
+        self.cluster_metadata.borrow().clone()
+    }
+
     /// Returns a collection, or `WrongShard`, which makes the caller try another node.
     pub fn get(&self, id: CollectionId) -> Result<Arc<LocalCollection>> {
         if let Some(collection) = self.by_id.read().get(&id) {

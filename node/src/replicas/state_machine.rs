@@ -14,6 +14,7 @@ use docent_shard::writes::shard_wide_cache::ShardWideCache;
 use docent_shard::{ApplyEffects, ItemShard, Transaction, UserShard};
 use docent_store::{ShardStore, ShardView, StoreSnapshot};
 use docent_types::command::{ItemCommand, UserCommand};
+use docent_types::limits::RecordLimits;
 use docent_types::{ErrorKind, codec};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -146,6 +147,7 @@ fn apply_user_command(
     let may_change_list = may_change_listed_users(&command);
     let may_remove_data = purge::may_remove_data(&command);
     let is_expiry = purge::only_expires_data(&command);
+    let machine = machine.with_limits(RecordLimits::for_entry(payload));
     let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
     if is_expiry {
         purge::record_expiry(tx, &outcome).map_err(machine_error)?;
@@ -173,6 +175,7 @@ fn apply_item_command(
     let command: ItemCommand = codec::decode("a command of an item shard", payload).map_err(machine_error)?;
     let is_digest = command == ItemCommand::Digest;
     let may_change_list = may_change_listed_items(&command);
+    let machine = machine.with_limits(RecordLimits::for_entry(payload));
     let (outcome, effects) = machine.apply(tx, log_index, command).map_err(machine_error)?;
     Ok(AppliedCommand { response: codec::encode(&outcome), effects, is_digest, may_change_list })
 }

@@ -10,8 +10,8 @@ use std::str::FromStr;
 pub const TAG_SEPARATOR: char = '|';
 /// The separator between the numbers of a location or a vector.
 pub const NUMBER_SEPARATOR: char = ',';
-/// The longest vector. Sentence and image encoders give 384 to 1,536 numbers.
-pub const MAX_VECTOR_LENGTH: u16 = 1_536;
+/// The longest vector. Sentence and image encoders give 384 to 4,096 numbers.
+pub const MAX_VECTOR_LENGTH: u16 = 4_096;
 
 /// The type of an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,7 +188,7 @@ mod tests {
             assert_eq!((attribute_type.to_string().as_str(), attribute_type.check(valid)), (declared, Ok(())));
             assert!(attribute_type.check(invalid).is_err(), "{declared}: {invalid}");
         }
-        assert!(["vector 0", "vector 1537", "vector", "int"].iter().all(|text| text.parse::<AttributeType>().is_err()));
+        assert!(["vector 0", "vector 4097", "vector", "int"].iter().all(|text| text.parse::<AttributeType>().is_err()));
     }
 
     #[test]

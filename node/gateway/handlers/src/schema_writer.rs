@@ -6,6 +6,7 @@ use docent_gateway::gateway::metadata::{METADATA_PROPAGATION_TIMEOUT, unexpected
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_types::schema::Schema;
 use docent_types::schema::spec::SchemaSpec;
+use docent_types::upgrade::Feature;
 use docent_types::{Error, ErrorKind, Result};
 
 /// Maximum attempts at a change that conflicts because this node's copy of the schema is outdated.
@@ -70,6 +71,16 @@ impl<'a> SchemaWriter<'a> {
             {
                 let message = format!("{field} is a privacy setting: {}", error.message);
                 return Err(Error { message, field: Some(field), ..error });
+            }
+            for attribute_type in new_schema.attributes.items.values().chain(new_schema.attributes.users.values()) {
+                self.gateway.newest_metadata().check_vector_limit(*attribute_type)?;
+            }
+            if new_schema.orders.is_some() {
+                let subject = "time_zone, order_statuses or order_amounts";
+                self.gateway.newest_metadata().require_format(Feature::TypedOrders.format(), subject)?;
+            }
+            if let Some(zone) = new_schema.time_zone().filter(|zone| Some(*zone) != old_schema.time_zone()) {
+                docent_types::schema::orders::find_time_zone(zone)?;
             }
             let schema = Schema { revision: expected_revision.unwrap_or(old_schema.revision), ..new_schema.clone() };
             match self.gateway.coordinators().call(CoordinatorRequest::SetSchema(schema), deadline).await {

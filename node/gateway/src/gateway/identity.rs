@@ -51,7 +51,8 @@ impl Gateway {
 
     /// Returns a translator for this handle's caller. A batch should use one for all of its entries.
     pub fn id_translator(&self) -> IdTranslator {
-        IdTranslator::new(&self.context.pseudonym_keys, self.principal.clone(), self.is_pseudonymous())
+        let keys = &self.context.pseudonym_keys;
+        IdTranslator::new(keys, self.principal.clone(), self.is_pseudonymous(), self.newest_metadata())
     }
 
     /// Names the key of the collection's stored pseudonyms. For `default`, it is the fingerprint of the data key.

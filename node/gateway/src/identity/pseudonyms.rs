@@ -13,6 +13,7 @@ use docent_security::pseudonym::{IdCipher, IdKind, PseudonymKey};
 use docent_types::collection::CollectionState;
 use docent_types::event::Event;
 use docent_types::item::{Item, ItemChange};
+use docent_types::metadata::ClusterMetadata;
 use docent_types::packed_impressions::{to_public_id, to_stored_id};
 use docent_types::pseudonym::{STORED_PREFIX, format_exported, parse_exported, parse_stored};
 use docent_types::query::{RecommendRequest, RecommendedItem};
@@ -49,6 +50,8 @@ pub struct IdTranslator {
     copy_cipher: Option<Box<IdCipher>>,
     principal: Arc<Principal>,
     is_pseudonymous: bool,
+    /// Its format limits the length of event ids.
+    metadata: Arc<ClusterMetadata>,
 }
 
 impl IdTranslator {
@@ -56,9 +59,10 @@ impl IdTranslator {
         keys: &CollectionPseudonymKeys,
         principal: Arc<Principal>,
         is_pseudonymous: bool,
+        metadata: Arc<ClusterMetadata>,
     ) -> IdTranslator {
         let copy_cipher = keys.exported_by_copy.as_ref().map(|key| Box::new(key.cipher()));
-        IdTranslator { cipher: Box::new(keys.stored.cipher()), copy_cipher, principal, is_pseudonymous }
+        IdTranslator { cipher: Box::new(keys.stored.cipher()), copy_cipher, principal, is_pseudonymous, metadata }
     }
 
     /// Returns the stored pseudonym for a plain id, or for a pseudonym that this collection has exported.
@@ -102,10 +106,12 @@ impl IdTranslator {
 
     /// The id of a packed impression is not encrypted. It tells nothing that the event's list and item do not.
     pub fn pseudonymize_event_id(&mut self, named: &str) -> Result<EventId> {
-        if let Some(stored) = to_stored_id(named) {
-            return EventId::new(stored);
-        }
-        EventId::new(self.pseudonymize(IdKind::Event, named)?)
+        let event_id = match to_stored_id(named) {
+            Some(stored) => EventId::new(stored)?,
+            None => EventId::new(self.pseudonymize(IdKind::Event, named)?)?,
+        };
+        self.metadata.check_event_id_limit(&event_id)?;
+        Ok(event_id)
     }
 
     pub fn pseudonymize_session_id(&mut self, named: &str) -> Result<Arc<str>> {

@@ -126,6 +126,15 @@ impl ShardRouter {
             {
                 self.ensure_accepts_data(share)?;
             }
+            match request {
+                ShardRequest::WriteUsers { command, .. } => {
+                    self.cluster_metadata.borrow().check_user_limits(command)?
+                }
+                ShardRequest::WriteItems { command, .. } => {
+                    self.cluster_metadata.borrow().check_item_limits(command)?
+                }
+                _ => {}
+            }
             let mut search = LeaderSearch::new(shard, retry_policy);
             let mut body = request.encode();
             self.cluster_metadata.borrow().require_format_of(&body)?;

@@ -23,6 +23,7 @@ use docent_types::import::{
     ItemUpdate, MAX_IMPORTS, RejectedUpdate, UNDO_DEPTH, UndoProgress, UpdateOptions, UpdateOutcome,
 };
 use docent_types::item::{Item, ItemChange};
+use docent_types::limits::RecordLimits;
 use docent_types::product::ProductName;
 use docent_types::{ItemId, Slot, SlotRange};
 use serde::{Deserialize, Serialize};
@@ -256,7 +257,7 @@ impl UndoRecord {
 
     /// Removes the entry at `position` and reverts that import's changes to `record`. Values that were written after
     /// the import are kept.
-    fn undo(&mut self, position: usize, record: &mut ItemRecord) -> UndoResult {
+    fn undo(&mut self, position: usize, record: &mut ItemRecord, limits: &RecordLimits) -> UndoResult {
         let mut entry = self.entries.remove(position);
         let has_confirmed = self.hand_over_confirmed(position, &mut entry);
         let later_entries = &mut self.entries[position..];
@@ -267,7 +268,7 @@ impl UndoRecord {
         }
         // The restored values and the kept ones can be invalid together, for example if they exceed the number of
         // attributes. The item then stays as it is.
-        if item.validate().is_err() {
+        if limits.validate_item(&item).is_err() {
             return UndoResult::ChangedSince;
         }
         record.item = item;
@@ -382,7 +383,7 @@ impl ItemShard {
 
             let stated = tracks_listing.then(|| StatedFields::for_line(&change, &before.item, should_replace));
             let item = apply_line(&before, change, should_replace);
-            if let Err(error) = item.validate() {
+            if let Err(error) = self.limits.validate_item(&item) {
                 outcome.rejected.push(RejectedUpdate { index, error });
                 continue;
             }
@@ -479,7 +480,7 @@ impl ItemShard {
             };
             let Some(mut record) = self.item_record(tx, &item_id)? else { continue };
             let product = ProductName::of_item(&record.item, product_attribute);
-            let result = undo_log.undo(position, &mut record);
+            let result = undo_log.undo(position, &mut record, self.limits);
             match result {
                 UndoResult::Reverted => progress.reverted += 1,
                 UndoResult::ChangedSince => progress.changed_since += 1,

@@ -12,6 +12,7 @@ use docent_placement::SlotHasher;
 use docent_types::command::{ItemCommand, ItemOutcome, LabelRetention};
 use docent_types::error::{Error, Result};
 use docent_types::item::{DeletedItem, Item, ItemChange, ItemState};
+use docent_types::limits::RecordLimits;
 use docent_types::product::ProductName;
 use docent_types::{ItemId, Keyspace, Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,12 +34,18 @@ struct ChangedItem {
 #[derive(Clone, Copy, Debug)]
 pub struct ItemShard {
     pub(crate) hasher: SlotHasher,
+    pub(crate) limits: &'static RecordLimits,
 }
 
 impl ItemShard {
     /// Creates a shard that maps ids to slots with `hasher`, which is fixed when the cluster is bootstrapped.
     pub fn new(hasher: SlotHasher) -> ItemShard {
-        ItemShard { hasher }
+        ItemShard { hasher, limits: &RecordLimits::CURRENT }
+    }
+
+    /// Returns this shard with the limits that hold for one log entry.
+    pub fn with_limits(self, limits: &'static RecordLimits) -> ItemShard {
+        ItemShard { limits, ..self }
     }
 
     /// Applies the command at `log_index`, which must increase from call to call.
@@ -329,8 +336,9 @@ impl ItemShard {
         }
 
         // Report the invalid item whose last change comes first in the command.
-        let invalid =
-            changed.values().filter_map(|item| Some((item.last_change_index, item.record.item.validate().err()?)));
+        let invalid = changed
+            .values()
+            .filter_map(|item| Some((item.last_change_index, self.limits.validate_item(&item.record.item).err()?)));
         if let Some((index, error)) = invalid.min_by_key(|(index, _)| *index) {
             return Ok((ItemOutcome::Rejected(index, error), effects));
         }

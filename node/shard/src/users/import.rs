@@ -11,12 +11,8 @@ use crate::writes::read_limit::{MAX_COMMAND_READ_BYTES, overload_rejection};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::error::{Error, ErrorKind, Result};
 use docent_types::import::{RejectedUpdate, UpdateOptions, UpdateOutcome, UserUpdate};
-use docent_types::limits::MAX_ATTRIBUTES;
-use docent_types::user::Consent;
-use std::collections::BTreeMap;
-
-/// Removed attributes keep their times too. All replicas must use the same value.
-const MAX_ATTRIBUTE_TIMES: usize = 2 * MAX_ATTRIBUTES;
+use docent_types::user::{Consent, validate_blocks};
+use std::collections::{BTreeMap, BTreeSet};
 
 impl UserShard {
     pub(crate) fn import_updates(
@@ -29,6 +25,8 @@ impl UserShard {
         let mut outcome = UpdateOutcome::default();
         let mut users_changed = Vec::new();
         let mut bytes_read = 0;
+        // Removed attributes keep their times too.
+        let max_times = 2 * self.limits.max_attributes;
         // An import lifts no opt-out, so one without any leaves the consent of known users as it is.
         let has_only_added_events = updates.iter().all(|update| update.user.consent == Consent::default());
         for (index, mut update) in (0..).zip(updates) {
@@ -39,6 +37,7 @@ impl UserShard {
             let stored = self.record_or_initial(tx, &update.user.user_id)?;
             drop_outdated_changes(&mut update, &stored.attribute_times_ms);
             let UserUpdate { mut user, removed_attributes, attribute_times_ms, .. } = update;
+            let removed_attributes: BTreeSet<String> = removed_attributes.into_iter().collect();
             let mut removes_value = false;
             for (name, value) in stored.attributes {
                 bytes_read += name.len() + value.len();
@@ -51,7 +50,8 @@ impl UserShard {
                     user.attributes.insert(name, value);
                 }
             }
-            if let Err(error) = user.validate() {
+            let validation = self.limits.validate_user_attributes(&user.attributes);
+            if let Err(error) = validation.and_then(|()| validate_blocks(&user.blocks)) {
                 outcome.rejected.push(RejectedUpdate { index, error });
                 continue;
             }
@@ -62,7 +62,7 @@ impl UserShard {
             let (applied, effects) = self.execute(tx, log_index, command)?;
             users_changed.extend(effects.users_changed);
             if applied == UserOutcome::Done && !attribute_times_ms.is_empty() {
-                self.update_record(tx, &user_id, |record| record.add_attribute_times(attribute_times_ms))?;
+                self.update_record(tx, &user_id, |record| record.add_attribute_times(attribute_times_ms, max_times))?;
             }
             match applied {
                 UserOutcome::Done => outcome.removals += u32::from(removes_value),
@@ -115,9 +115,9 @@ impl UserRecord {
         self.attributes = attributes;
     }
 
-    fn add_attribute_times(&mut self, times_ms: BTreeMap<String, i64>) {
+    fn add_attribute_times(&mut self, times_ms: BTreeMap<String, i64>, max_times: usize) {
         self.attribute_times_ms.extend(times_ms);
-        if self.attribute_times_ms.len() > MAX_ATTRIBUTE_TIMES {
+        if self.attribute_times_ms.len() > max_times {
             self.attribute_times_ms.retain(|name, _| self.attributes.contains_key(name));
         }
     }

@@ -8,7 +8,7 @@ use crate::users::state_machine::UserShard;
 use docent_types::command::UserOutcome;
 use docent_types::error::{Error, Result};
 use docent_types::limits::MAX_BLOCKS;
-use docent_types::user::{Consent, User, UserChange, UserProfile, validate_blocks, validate_user_attributes};
+use docent_types::user::{Consent, User, UserChange, UserProfile, validate_blocks};
 use docent_types::{ItemId, UserId};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,7 +154,7 @@ impl UserShard {
         blocks.sort();
         blocks.dedup();
 
-        let validation = validate_user_attributes(&user.attributes).and_then(|()| validate_blocks(&blocks));
+        let validation = self.limits.validate_user_attributes(&user.attributes).and_then(|()| validate_blocks(&blocks));
         if let Err(error) = validation {
             return Ok((UserOutcome::Rejected(error), ApplyEffects::default()));
         }

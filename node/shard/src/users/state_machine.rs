@@ -8,11 +8,14 @@ use crate::layout::record::{UserRecord, decode, encode};
 use crate::lifecycle::{restore, split};
 use crate::state::view::{StateView, Transaction};
 use crate::users::append_command::with_appended_events;
+use crate::users::batch_attempts;
 use crate::users::erasure::{self, ErasureHasher};
+use crate::users::replaced_events::Undo;
 use crate::users::{order_owners, purge, stored_results};
 use crate::writes::idempotency;
 use docent_placement::SlotHasher;
 use docent_types::command::{UserCommand, UserOutcome};
+use docent_types::limits::RecordLimits;
 use docent_types::{Keyspace, Result, Slot, UserId};
 
 /// Applies commands to a user shard and reads from it. The state itself is in a [`StateView`].
@@ -24,12 +27,18 @@ use docent_types::{Keyspace, Result, Slot, UserId};
 pub struct UserShard {
     pub(crate) hasher: SlotHasher,
     pub(crate) erasure_hasher: ErasureHasher,
+    pub(crate) limits: &'static RecordLimits,
 }
 
 impl UserShard {
     /// Creates a shard that maps ids to slots with `hasher`, which is fixed when the cluster is bootstrapped.
     pub fn new(hasher: SlotHasher) -> UserShard {
-        UserShard { hasher, erasure_hasher: ErasureHasher::for_cluster(&hasher) }
+        UserShard { hasher, erasure_hasher: ErasureHasher::for_cluster(&hasher), limits: &RecordLimits::CURRENT }
+    }
+
+    /// Returns this shard with the limits that hold for one log entry.
+    pub fn with_limits(self, limits: &'static RecordLimits) -> UserShard {
+        UserShard { limits, ..self }
     }
 
     /// Applies the command at `log_index`, which must increase from call to call.
@@ -74,10 +83,14 @@ impl UserShard {
         if let Some(outcome) = idempotency::stored_outcome(tx, Keyspace::Users, idempotency_key)? {
             return Ok((outcome, ApplyEffects::default()));
         }
-        let (outcome, effects) = match timing {
+        let retried = batch_attempts::record_attempt(tx, &command, ring_position, log_index)?;
+        let (mut outcome, effects) = match timing {
             Some(timing) => self.execute_unless_superseded(tx, log_index, *command, timing)?,
             None => self.execute(tx, log_index, *command)?,
         };
+        if let Some(retried) = retried {
+            retried.accept_own_events(self, tx, &mut outcome)?;
+        }
         if let Some(remembered) = purge::outcome_without_ids(&outcome) {
             idempotency::store_outcome(tx, Keyspace::Users, ring_position, idempotency_key, &remembered)?;
         }
@@ -109,6 +122,15 @@ impl UserShard {
             }
             UserCommand::FoldEvents(step) => Ok((self.fold_events(tx, &step)?, ApplyEffects::default())),
             UserCommand::UndoEvents { events } => self.undo_events(tx, events),
+            UserCommand::WriteOrders(orders) => self.write_orders(tx, log_index, &orders),
+            // The command around it applies the corrections, because only that one names the slot of the totals.
+            UserCommand::CorrectErasedOrders(_) => Ok((UserOutcome::Done, ApplyEffects::default())),
+            UserCommand::RestoreReplaced { import, undone_imports, slots, is_dry_run } => self.restore_replaced(
+                tx,
+                log_index,
+                Undo { import, undone_imports: &undone_imports, is_dry_run },
+                slots,
+            ),
             UserCommand::ImportUsers { users, restore_deleted } => self.import_users(tx, users, restore_deleted),
             UserCommand::ImportUpdates { updates, options } => self.import_updates(tx, log_index, updates, options),
             UserCommand::PutProfiles { profiles } => self.put_profiles(tx, profiles),

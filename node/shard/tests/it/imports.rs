@@ -5,7 +5,8 @@ use docent_shard::InMemoryView;
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::import::{ItemUpdate, UNDO_DEPTH, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
 use docent_types::item::{ItemChange, ItemState};
-use docent_types::limits::MAX_ATTRIBUTES;
+use docent_types::limits::{MAX_ATTRIBUTES, RecordLimits};
+use docent_types::metadata::ClusterMetadata;
 use docent_types::user::{Consent, User};
 use docent_types::{SLOTS, SlotRange};
 use std::collections::BTreeMap;
@@ -90,6 +91,28 @@ impl OneItem {
 
     fn attributes(&self) -> String {
         describe(&self.state().unwrap().item.attributes)
+    }
+}
+
+#[test]
+fn the_limits_of_the_previous_format_hold_until_the_upgrade_is_finalized() {
+    let set = |numbers: std::ops::Range<usize>| {
+        let line: String = numbers.map(|number| format!("x{number}=1 ")).collect();
+        ItemCommand::Change { changes: vec![(item_id(1), change(&line))] }
+    };
+    for (format, is_raised) in [(35, false), (36, true)] {
+        let mut metadata = ClusterMetadata::default();
+        metadata.upgrade.finalized_format = Some(format);
+        assert_eq!(metadata.check_item_limits(&set(0..65)).is_ok(), is_raised);
+
+        // No command exceeds the limit by itself, so only the shard can tell.
+        let mut shard = OneItem::default();
+        shard.import(1, MERGE, &["a=1"]);
+        let command = set(0..64);
+        metadata.check_item_limits(&command).unwrap();
+        let machine = item_shard().with_limits(RecordLimits::for_entry(&metadata.encode_with_limits(&command)));
+        let (outcome, _) = machine.apply(&mut docent_shard::Transaction::new(&shard.0), 2, command).unwrap();
+        assert_eq!(outcome == ItemOutcome::Done, is_raised, "{outcome:?}");
     }
 }
 

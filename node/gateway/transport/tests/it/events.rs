@@ -320,6 +320,18 @@ async fn before_an_upgrade_is_finalized_undated_rows_are_first_sent_as_those_of_
     assert_eq!(append_sizes(&fake).last().unwrap().1, 1, "the duplicate may be a correction");
 }
 
+#[tokio::test]
+async fn a_long_event_id_waits_for_the_upgrade_to_be_finalized() {
+    for (format, outcome) in [(codec::MIN_PEER_FORMAT, "rejected"), (codec::FORMAT_VERSION, "accepted")] {
+        let fake = FakeCluster::new();
+        fake.state().metadata.upgrade.finalized_format = Some(format);
+        let mut events = imported_events();
+        events.truncate(2);
+        events[0].event_id = Some("e".repeat(65));
+        assert_eq!(import(&fake, 7, events).await, [outcome, "accepted"]);
+    }
+}
+
 async fn ingest_deferred(gateway: &Gateway, events: Vec<EventInput>) -> Vec<EventResult> {
     gateway.events().with_deferral(true).ingest_events(events, false).await.unwrap().results
 }

@@ -12,6 +12,7 @@ use crate::layout::record::{ItemRecord, check_stored_id, corruption_error, decod
 use crate::state::view::{ScanVisitor, StateView, Transaction};
 use docent_types::import::UndoProgress;
 use docent_types::item::{Item, ItemChange};
+use docent_types::limits::RecordLimits;
 use docent_types::store_row::{STORE_CODE, StoreRow, validate_store_row};
 use docent_types::{ItemId, Keyspace, Result, Slot, SlotRange};
 use serde::{Deserialize, Serialize};
@@ -92,14 +93,14 @@ impl StoreRecord {
     }
 
     /// Reverts what an import has changed, and counts the row like an item. Returns true if the record has changed.
-    fn undo(&mut self, id: &StoreRowId, import_id: u32, progress: &mut UndoProgress) -> bool {
+    fn undo(&mut self, id: &StoreRowId, import_id: u32, progress: &mut UndoProgress, limits: &RecordLimits) -> bool {
         let had_confirmed = self.undo_log.withdraw_confirmations(import_id);
         let Some(position) = self.undo_log.entries.iter().position(|entry| entry.import_id == import_id) else {
             progress.expired += u64::from(self.undo_log.expired_imports.contains(&import_id));
             return had_confirmed;
         };
         let mut reverted = self.to_item_record(id);
-        match self.undo_log.undo(position, &mut reverted) {
+        match self.undo_log.undo(position, &mut reverted, limits) {
             UndoResult::ChangedSince => progress.changed_since += 1,
             UndoResult::Reverted | UndoResult::Delete { .. } => progress.reverted += 1,
         }
@@ -180,7 +181,7 @@ impl ItemShard {
             bytes_read += key.len() + value.len();
             let id = StoreRowId::from_key(key)?;
             let mut record: StoreRecord = decode("store's row", value)?;
-            let has_changed = record.undo(&id, import_id, progress);
+            let has_changed = record.undo(&id, import_id, progress, self.limits);
             if has_changed && !is_dry_run {
                 reverted.push((id, record));
             }

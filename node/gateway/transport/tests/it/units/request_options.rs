@@ -124,7 +124,7 @@ fn every_option_rejects_a_value_that_is_not_allowed() {
             AllowedValues::Integer { max, .. } => json!(u64::from(max) + 1),
             AllowedValues::Number { max, .. } => json!(max + 1.0),
             AllowedValues::AttributeName | AllowedValues::StoreCode | AllowedValues::FilterExpression => {
-                json!("x".repeat(5_000))
+                json!("x".repeat(200_000))
             }
         };
         let query = format!("{}={}", option.name, value.to_string().trim_matches('"'));

@@ -2,7 +2,7 @@
 //! first line of an input names the reader, or holds the options of an upload.
 
 use crate::choose_parser;
-use docent_api::uploads::{UploadOptions, UploadedFile};
+use docent_api::uploads::{UploadFormat, UploadOptions, UploadedFile};
 use docent_ingest::Result;
 use docent_ingest::csv::{CsvDialect, CsvEventSource};
 use docent_ingest::entities::{self, EntityReadOptions};
@@ -11,17 +11,18 @@ use docent_ingest::feeds::{self, FeedOptions};
 use docent_ingest::file::InputFile;
 use docent_ingest::records::QuoteStyle;
 use docent_ingest::row::ImportSource;
-use docent_ingest::stream::{EntityStreamReader, EventStreamReader, StreamFormat, StreamMessage, StreamReader};
+use docent_ingest::stream::{EntityStreamReader, EventOrOrderReader, StreamFormat, StreamMessage, StreamReader};
 use docent_ingest::time::TimestampParser;
 use docent_ingest::upload::inspect_upload;
 use docent_ingest::warnings::ImportWarnings;
+use docent_proto::v1::{Item, User};
 use docent_types::schema::Schema;
 use std::io::Write;
 
 const NOW_MS: i64 = 1_800_000_000_000;
-/// The magic bytes of gzip, zstd and Parquet. Libraries decompress such input, at a cost that depends on the
+/// The magic bytes of gzip, zstd, Parquet, zip and `.xls`. Libraries decompress such input, at a cost that depends on the
 /// decompressed size and not on the input's length.
-const COMPRESSED_MAGICS: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PAR1"];
+const COMPRESSED_MAGICS: [&[u8]; 5] = [b"PK\x03\x04", b"\xd0\xcf\x11\xe0", b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PAR1"];
 
 pub(crate) fn run(input: &[u8]) {
     let Some((name, contents)) = choose_parser(input) else { return };
@@ -46,17 +47,17 @@ pub(crate) fn run(input: &[u8]) {
     let format =
         StreamFormat { map: Vec::new(), event_format: Default::default(), encoding: None, defaults: defaults.clone() };
     match name {
-        "events.message" => read_message(EventStreamReader::new(format), contents),
-        "items.message" => read_message(EntityStreamReader::for_items(format), contents),
-        "users.message" => read_message(EntityStreamReader::for_users(format), contents),
+        "events.message" => read_message(EventOrOrderReader::new(format), contents),
+        "items.message" => read_message(EntityStreamReader::<Item>::new(format), contents),
+        "users.message" => read_message(EntityStreamReader::<User>::new(format), contents),
         "events.csv" => read_all(CsvEventSource::open(input, &CsvDialect::default(), defaults)),
         "backslash.csv" => read_all(CsvEventSource::open(input, &backslashes, defaults)),
-        "items.csv" => read_all(entities::open_items_csv(input, &EntityReadOptions::default())),
-        "users.csv" => read_all(entities::open_users_csv(input, &EntityReadOptions::default())),
+        "items.csv" => read_all(entities::open_items(input, UploadFormat::Csv, &EntityReadOptions::default())),
+        "users.csv" => read_all(entities::open_users(input, UploadFormat::Csv, &EntityReadOptions::default())),
         "movies.csv" => read_all(entities::open_movielens_movies(input)),
         "events.jsonl" => read_all(JsonlEventSource::open(input, &[], defaults)),
-        "items.jsonl" => read_all(entities::open_items_jsonl(input, &EntityReadOptions::default())),
-        "users.jsonl" => read_all(entities::open_users_jsonl(input, &EntityReadOptions::default())),
+        "items.jsonl" => read_all(entities::open_items(input, UploadFormat::Jsonl, &EntityReadOptions::default())),
+        "users.jsonl" => read_all(entities::open_users(input, UploadFormat::Jsonl, &EntityReadOptions::default())),
         "lists.jsonl" => {
             let map = [("item_id", "a.b.id"), ("type", "a.type"), ("value", "a.0.b.1")];
             let map = map.map(|(field, path)| (field.to_owned(), path.to_owned()));
@@ -75,7 +76,10 @@ pub(crate) fn run(input: &[u8]) {
 fn upload(contents: &[u8], options: UploadOptions) {
     let schema = Schema::default();
     let file = UploadedFile { name: "upload".to_owned(), size_bytes: contents.len() as u64, modified_ms: 1 };
-    let Ok(inspected) = inspect_upload(file, options, contents.to_vec().into(), &schema, NOW_MS) else { return };
+    let Ok(inspected) = inspect_upload(file, options, contents.to_vec().into(), &schema, Default::default(), NOW_MS)
+    else {
+        return;
+    };
     let Some(mut reader) = inspected.reader else { return };
     if reader.needs_whole_file() {
         // Such a file may turn out to be malformed after the rows of its preview.
@@ -96,7 +100,9 @@ fn upload(contents: &[u8], options: UploadOptions) {
 
 fn read_message(reader: Result<impl StreamReader>, value: &[u8]) {
     let message = StreamMessage { topic: "fuzz", partition: 0, offset: 0, timestamp_ms: Some(1), value };
-    reader.expect("an empty map is valid").read(&message, NOW_MS);
+    let mut reader = reader.expect("an empty map is valid");
+    reader.read(&message, NOW_MS);
+    reader.read_tombstone(value);
 }
 
 fn read_all(source: Result<impl ImportSource>) {

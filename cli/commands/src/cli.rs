@@ -220,6 +220,7 @@ fn root_command(binary: &dyn BinaryCommands) -> Command {
 
 /// Parses the process's command line, runs the command and returns the exit code.
 pub fn main(binary: &dyn BinaryCommands) -> ExitCode {
+    docent_unpack::run_if_child();
     let command = help::with_grouped_commands(path_arguments::reject_urls(root_command(binary)));
     let matches = help::hide_rarely_used(command).get_matches();
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());

@@ -7,6 +7,7 @@ mod config_check;
 mod formats;
 mod import_inputs;
 mod import_queries;
+mod import_workbooks;
 mod json_messages;
 mod reference;
 mod setup;

@@ -1,5 +1,6 @@
 //! Opens an input file: detects its compression, decodes its text, and rejects unsupported formats by name.
 
+use crate::column_formats::UploadFormats;
 use crate::error::{IngestError, Result};
 use crate::file_system::{InputPath, PathKind, RandomAccessFile};
 use crate::lines::LineReader;
@@ -33,11 +34,15 @@ pub struct InputFile {
     format: FileFormat,
     encoding: Option<&'static Encoding>,
     partition: Vec<PartitionColumn>,
+    /// The name of the workbook or archive of which this is a part.
+    pub container: Option<String>,
     /// Bytes of the file that were read so far.
     bytes_read: Arc<AtomicU64>,
     lines_read: Arc<AtomicU64>,
     /// If set, this is read instead of the file at `path`.
     chunk: Option<UploadedChunk>,
+    /// Set for an upload, whose chunks share what its start has settled.
+    pub(crate) upload_formats: Option<UploadFormats>,
 }
 
 /// The bytes of a chunk that are still to be read.
@@ -65,6 +70,8 @@ pub(crate) enum FileFormat {
     Zstd,
     /// Not text: each row is read as a JSON object.
     Parquet,
+    /// A workbook or a zip archive, whose parts are read once they are unpacked.
+    Packed,
 }
 
 impl FileFormat {
@@ -74,18 +81,18 @@ impl FileFormat {
             // The second pattern is a skippable frame, with which the files of pzstd begin.
             [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => FileFormat::Zstd,
             b"PAR1" => FileFormat::Parquet,
+            magic if docent_unpack::is_packed(magic) => FileFormat::Packed,
             _ => FileFormat::Plain,
         }
     }
 
     pub(crate) fn is_compressed(self) -> bool {
-        matches!(self, FileFormat::Gzip | FileFormat::Zstd)
+        matches!(self, FileFormat::Gzip | FileFormat::Zstd | FileFormat::Packed)
     }
 }
 
 /// The magic bytes, description and hint for formats that people often try to import.
-const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 4] = [
-    (b"PK\x03\x04", "a zip archive or a spreadsheet", "unpack it, or save it as CSV"),
+const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 3] = [
     (b"BZh", "compressed with bzip2", "unpack it first: bunzip2; .gz and .zst files need no unpacking"),
     (&[0xfd, b'7', b'z', b'X'], "compressed with xz", "unpack it first: unxz; .gz and .zst files need no unpacking"),
     (b"SQLi", "an SQLite database", "query it as a local file: docent import FILE --sql 'SELECT ...'"),
@@ -133,8 +140,10 @@ impl InputFile {
             format: FileFormat::from_magic_bytes(&magic),
             encoding: None,
             partition: Vec::new(),
+            container: None,
             bytes_read: Arc::default(),
             lines_read: Arc::default(),
+            upload_formats: None,
             chunk: None,
         })
     }
@@ -147,7 +156,7 @@ impl InputFile {
         reject_unsupported_format(name, &bytes)?;
         match FileFormat::from_magic_bytes(&bytes) {
             FileFormat::Plain => {}
-            FileFormat::Gzip | FileFormat::Zstd => {
+            FileFormat::Gzip | FileFormat::Zstd | FileFormat::Packed => {
                 return Err(IngestError::unreadable(format!("{name} is compressed twice")).with_hint("unpack it"));
             }
             // A crafted file can make the Parquet library overflow its stack, which would end the node.
@@ -166,8 +175,10 @@ impl InputFile {
             format: FileFormat::Plain,
             encoding: None,
             partition: Vec::new(),
+            container: None,
             bytes_read: Arc::default(),
             lines_read: Arc::default(),
+            upload_formats: None,
             chunk: Some(UploadedChunk { bytes, is_last }),
         })
     }
@@ -182,6 +193,11 @@ impl InputFile {
     #[must_use]
     pub fn with_partition(self, partition: Vec<PartitionColumn>) -> InputFile {
         InputFile { partition, ..self }
+    }
+
+    /// Returns a copy that can be read without changing the position of this one.
+    pub(crate) fn detached(&self) -> InputFile {
+        InputFile { bytes_read: Arc::default(), lines_read: Arc::default(), ..self.clone() }
     }
 
     /// Returns the text encoding, if one was set.
@@ -233,6 +249,7 @@ impl InputFile {
         let file = BufReader::with_capacity(BUFFER_BYTES, file);
         let decompressed: Box<dyn Read + Send> = match self.format {
             FileFormat::Plain | FileFormat::Parquet => Box::new(file),
+            FileFormat::Packed => return Err(std::io::Error::other("it is a workbook or an archive; unpack it")),
             FileFormat::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
             FileFormat::Zstd => Box::new(zstd::stream::read::Decoder::with_buffer(file)?),
         };
@@ -244,9 +261,14 @@ impl InputFile {
         self.chunk.is_some()
     }
 
-    /// Returns true for a file that is compressed as a whole, with gzip or zstd.
+    /// Returns true for a file that is compressed as a whole.
     pub(crate) fn is_compressed(&self) -> bool {
         self.format.is_compressed()
+    }
+
+    /// Returns the path of a workbook or a zip archive, and `None` for any other file.
+    pub fn packed_path(&self) -> Option<&InputPath> {
+        (self.format == FileFormat::Packed).then_some(&self.path)
     }
 
     /// Returns true for a Parquet file, which has rows and no lines.
@@ -343,7 +365,7 @@ mod tests {
 
     #[test]
     fn the_error_for_an_empty_or_unsupported_file_names_the_cause() {
-        for (bytes, message) in [(&b""[..], "is empty"), (b"BZh9", "bzip2"), (b"PK\x03\x04xx", "zip archive")] {
+        for (bytes, message) in [(&b""[..], "is empty"), (b"BZh9", "bzip2")] {
             let (_dir, path) = temp_file(bytes);
             let failure = InputFile::open(&path).unwrap_err();
             assert!(failure.to_string().contains(message), "{failure}");

@@ -136,7 +136,7 @@ impl InputPath {
     }
 
     /// Returns another path in the same file system.
-    pub(crate) fn with_path(&self, path: impl Into<PathBuf>) -> InputPath {
+    pub fn with_path(&self, path: impl Into<PathBuf>) -> InputPath {
         InputPath::new(self.file_system.clone(), path)
     }
 
@@ -154,7 +154,7 @@ impl InputPath {
         IngestError::io(&self.path, error)
     }
 
-    pub(crate) fn kind(&self) -> Result<PathKind> {
+    pub fn kind(&self) -> Result<PathKind> {
         self.file_system.kind(&self.path).map_err(|error| self.read_error(&error))
     }
 
@@ -182,7 +182,7 @@ impl InputPath {
         Ok(paths.into_iter().map(|path| self.with_path(path)).collect())
     }
 
-    pub(crate) fn open(&self) -> io::Result<Box<dyn Read + Send>> {
+    pub fn open(&self) -> io::Result<Box<dyn Read + Send>> {
         self.file_system.open(&self.path)
     }
 

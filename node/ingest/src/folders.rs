@@ -128,6 +128,8 @@ impl FileSearch {
         for path in folder.list()? {
             if path.name().starts_with(['_', '.']) {
                 self.skip("the name begins with _ or .", &path);
+            } else if path.name().starts_with("~$") {
+                self.skip("the lock file of a workbook", &path);
             } else if is_partial_export(&path) {
                 self.skip(PARTIAL_EXPORT_REASON, &path);
             } else if path.kind()? == PathKind::Folder {

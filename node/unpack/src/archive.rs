@@ -78,14 +78,9 @@ fn check_sizes(archive: &mut ZipArchive<&mut dyn SeekableInput>, writer: &mut Pa
     if writer.inflated_bytes > writer.limits.max_inflated_bytes {
         return Err(too_large_error(writer.limits.max_inflated_bytes));
     }
-    let mut buffer = vec![0; 1 << 18];
+    // The library fails at the first byte beyond the stated size.
     for index in 0..archive.len() {
-        let mut entry = archive.by_index(index)?;
-        let mut remaining_bytes = entry.size();
-        while let count @ 1.. = entry.read(&mut buffer)? {
-            let remaining = remaining_bytes.checked_sub(count as u64);
-            remaining_bytes = remaining.ok_or_else(|| io::Error::other("it unpacks to more than it states"))?;
-        }
+        io::copy(&mut archive.by_index(index)?, &mut io::sink())?;
     }
     Ok(())
 }

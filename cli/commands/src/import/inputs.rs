@@ -3,6 +3,7 @@
 //! A stream is read to its end before anything is imported, so a broken download cannot pass for a smaller catalog.
 
 use super::bucket_files::input_path;
+use super::packed_files;
 use super::report::ImportReport;
 use super::temporary_file::TemporaryFileWriter;
 use crate::error::{CliError, Result};
@@ -83,23 +84,28 @@ pub fn open(
     // Adjacent paths are searched together, so that the log of their Delta table is read once.
     let mut paths = Vec::new();
     for location in locations {
-        let copy = match location {
-            InputLocation::StandardInput => copy_stream("stdin", &mut std::io::stdin())?,
-            InputLocation::Web(url) => download(location.to_string(), url.clone())?,
+        let opened = match location {
+            InputLocation::StandardInput => vec![copy_stream("stdin", &mut std::io::stdin())?],
+            InputLocation::Web(url) => vec![download(location.to_string(), url.clone())?],
             InputLocation::Stored(Location::Local(path)) if is_pipe(path) => {
                 let mut pipe = File::open(path).map_err(|error| CliError::io("read", path, &error))?;
-                copy_stream(&location.to_string(), &mut pipe)?
+                vec![copy_stream(&location.to_string(), &mut pipe)?]
             }
             InputLocation::Stored(stored) => {
-                paths.push(input_path(stored));
-                continue;
+                let path = input_path(stored);
+                let Some(parts) = packed_files::open_inside(&path, report)? else {
+                    paths.push(path);
+                    continue;
+                };
+                parts
             }
         };
         inputs.extend(find_files(&paths, report)?);
         paths.clear();
-        inputs.push(copy);
+        inputs.extend(opened);
     }
     inputs.extend(find_files(&paths, report)?);
+    let inputs = packed_files::unpack_all(inputs, report)?;
     Ok(inputs.into_iter().map(|input| input.with_encoding(encoding)).collect())
 }
 
@@ -134,7 +140,7 @@ fn copy_stream(name: &str, stream: &mut dyn Read) -> Result<InputFile> {
     }
     let file = writer.finish(SystemClock::default().now_ms())?;
     let input = file.to_input(name)?;
-    if has_json_objects(&input) {
+    if has_json_objects(&input) || input.packed_path().is_some() {
         return Ok(input);
     }
     // The readers recognize JSON Lines by the ending of the name, which a stream seldom has.

@@ -11,12 +11,16 @@
 //! | [`attributes`] | converting item and user attributes, and checking them against the schema |
 //! | [`bucket_files`] | reading the objects of a bucket like local files |
 //! | [`inputs`] | opening files, standard input and web addresses |
+//! | [`packed_files`] | reading the sheets of a workbook and the files of an archive |
 //! | [`sql`] | running queries over files and SQLite databases |
 //! | [`temporary_file`] | keeping data that arrives only once |
 //! | [`generated`] | synthetic datasets as import sources |
 //! | [`batch_reader`] | turning the rows of a source into batches |
 //! | [`event_sorter`] | sorting events by user in bounded memory |
 //! | [`packed_event`] | the compact form in which events are sorted |
+//! | [`order_spool`] | bringing the rows of each order together in bounded memory |
+//! | [`order_answers`] | asking about statuses, amounts and the time zone, and remembering the answers |
+//! | [`order_sender`] | sending one batch of orders |
 //! | [`pipeline`] | reading ahead, concurrency, retries and progress |
 //! | [`sender`] | sending one batch over gRPC |
 //! | [`change_filter`] | sending only the records that differ, for a source that is polled |
@@ -39,7 +43,11 @@ pub mod event_preview;
 pub mod event_sorter;
 pub mod generated;
 pub mod inputs;
+pub mod order_answers;
+pub mod order_sender;
+pub mod order_spool;
 pub mod packed_event;
+pub mod packed_files;
 pub mod pipeline;
 pub mod reconciliation;
 pub mod registry;

@@ -7,6 +7,7 @@ use docent_ingest::file::InputFile;
 use docent_ingest::file_system::{FileSystem, InputPath, PathKind, RandomAccessFile};
 use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -40,11 +41,11 @@ impl TemporaryFileWriter {
     /// Ends the writing. `modified_ms` becomes the time of events that have none.
     pub fn finish(self, modified_ms: i64) -> Result<TemporaryFile> {
         let file = self.file.into_inner().map_err(|error| write_error(error.error()))?;
-        Ok(TemporaryFile { file: Arc::new(file), size_bytes: self.size_bytes, modified_ms })
+        Ok(TemporaryFile::new(file, self.size_bytes, modified_ms))
     }
 }
 
-fn write_error(error: &io::Error) -> CliError {
+pub(super) fn write_error(error: &io::Error) -> CliError {
     CliError::io("write a temporary file in", &std::env::temp_dir(), error)
         .with_hint("set TMPDIR to a directory with enough free space")
 }
@@ -53,11 +54,21 @@ fn write_error(error: &io::Error) -> CliError {
 #[derive(Clone, Debug)]
 pub struct TemporaryFile {
     file: Arc<File>,
-    size_bytes: u64,
+    /// The section of `file` that is still to be read.
+    bytes: Range<u64>,
     modified_ms: i64,
 }
 
 impl TemporaryFile {
+    pub(super) fn new(file: File, size_bytes: u64, modified_ms: i64) -> TemporaryFile {
+        TemporaryFile { file: Arc::new(file), bytes: 0..size_bytes, modified_ms }
+    }
+
+    /// Returns a section of the underlying file as a file of its own.
+    pub(super) fn section(&self, bytes: Range<u64>) -> TemporaryFile {
+        TemporaryFile { bytes, ..self.clone() }
+    }
+
     /// Opens the file under a name, which appears in messages and whose ending tells JSON Lines from CSV.
     pub fn to_input(&self, name: &str) -> Result<InputFile> {
         Ok(InputFile::open_or_empty(&InputPath::new(Arc::new(self.clone()), name))?)
@@ -66,7 +77,7 @@ impl TemporaryFile {
 
 impl FileSystem for TemporaryFile {
     fn kind(&self, _path: &Path) -> io::Result<PathKind> {
-        Ok(PathKind::File { size_bytes: self.size_bytes, modified_ms: self.modified_ms })
+        Ok(PathKind::File { size_bytes: self.bytes.end - self.bytes.start, modified_ms: self.modified_ms })
     }
 
     fn is_folder(&self, _path: &Path) -> io::Result<bool> {
@@ -82,24 +93,27 @@ impl FileSystem for TemporaryFile {
     }
 
     fn open(&self, _path: &Path) -> io::Result<Box<dyn Read + Send>> {
-        Ok(Box::new(OffsetReader { file: self.file.clone(), offset: 0 }))
+        Ok(Box::new(self.clone()))
     }
 
     fn open_random_access(&self, _path: &Path) -> io::Result<Arc<dyn RandomAccessFile>> {
-        Ok(self.file.clone())
+        Ok(Arc::new(self.clone()))
     }
 }
 
-/// A reader with a position of its own, which a duplicate of the file descriptor would not have.
-struct OffsetReader {
-    file: Arc<File>,
-    offset: u64,
+impl RandomAccessFile for TemporaryFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let start = self.bytes.start.saturating_add(offset).min(self.bytes.end);
+        let count = (self.bytes.end - start).min(buffer.len() as u64);
+        self.file.read_at(&mut buffer[..count as usize], start)
+    }
 }
 
-impl Read for OffsetReader {
+/// Each clone has a position of its own, which a duplicate of the file descriptor would not have.
+impl Read for TemporaryFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read_at(buffer, self.offset)?;
-        self.offset += count as u64;
+        let count = self.read_at(buffer, 0)?;
+        self.bytes.start += count as u64;
         Ok(count)
     }
 }

@@ -7,6 +7,7 @@ use crate::error::{CliError, Result};
 use crate::generate::dataset::SyntheticDataset;
 use crate::import::bucket_files::input_path;
 use crate::import::generated::{self, GeneratedEventSource};
+use crate::import::packed_files;
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
@@ -117,19 +118,22 @@ pub(super) async fn import_known_dataset(
     Ok(())
 }
 
-/// Imports a MovieLens directory. Movies come before ratings, so that events find their items.
+/// Imports a MovieLens directory or archive. Movies come before ratings, so that events find their items.
 pub async fn import_movielens(
     target: &ImportTarget<'_>,
     dir: &Location,
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
-    if !dir.is_folder().map_err(|error| CliError::storage("read", dir, &error))? {
-        return Err(CliError::usage(format!("{dir} is not a directory")));
-    }
+    let is_folder = dir.is_folder().map_err(|error| CliError::storage("read", dir, &error))?;
+    let archived = if is_folder { Vec::new() } else { packed_files::open_archive(&input_path(dir), report)? };
+    let open = |name: &str| match archived.iter().find(|file| file.path().ends_with(name)) {
+        Some(file) => Ok(file.clone()),
+        None => open_movielens_file(&dir.join(name)),
+    };
     // Open both files first, so that a directory that lacks one fails before anything is imported.
-    let movies = open_movielens_file(&dir.join("movies.csv"))?;
-    let ratings = open_movielens_file(&dir.join("ratings.csv"))?;
+    let movies = open("movies.csv")?;
+    let ratings = open("ratings.csv")?;
     report.plan_steps(2);
     pipeline::run("items", entities::open_movielens_movies(movies)?, target, options, report).await?;
     let ratings = CsvEventSource::open(ratings, &CsvDialect::default(), event_defaults("rating"))?;

@@ -6,6 +6,7 @@ use super::sql_queries::SqlFlags;
 use crate::error::{CliError, Result};
 use crate::import::command_line::DetectedFile;
 use crate::import::inputs::InputLocation;
+use crate::import::packed_files::choice_hint;
 use crate::import::pipeline::PipelineOptions;
 use crate::import::report::ImportReport;
 use crate::import::sender::ImportTarget;
@@ -39,9 +40,9 @@ pub(crate) async fn import(
     report.plan_steps(opened.len());
     // The command that settles one file names the others too, so all are looked at before the first error is returned.
     let mut results = Vec::new();
-    for input in opened {
-        let content = detect_content(&input, report);
-        results.push((input, content));
+    for input in &opened {
+        let content = detect_content(input, &opened, report);
+        results.push((input.clone(), content));
     }
     let mut detected = Vec::new();
     for (input, content) in results {
@@ -83,7 +84,7 @@ fn with_command_for_events(error: CliError, input: &InputFile, report: &ImportRe
     error
 }
 
-fn detect_content(input: &InputFile, report: &mut ImportReport) -> Result<FileContent> {
+fn detect_content(input: &InputFile, all_inputs: &[InputFile], report: &mut ImportReport) -> Result<FileContent> {
     let sample = TableSample::read(input, &CsvDialect::default(), row_format(input))?;
     if let Some(command_line) = &mut report.command_line {
         let subcommand = if row_format(input) == UploadFormat::Csv { "csv" } else { "jsonl" };
@@ -102,7 +103,13 @@ fn detect_content(input: &InputFile, report: &mut ImportReport) -> Result<FileCo
     }
     sample.detect_content().map_err(|error| {
         let reason = CliError::from(error).error.message;
-        CliError::usage(format!("cannot tell what {} holds: {reason}", input.name())).with_hint(
+        let error = CliError::usage(format!("cannot tell what {} holds: {reason}", input.name()));
+        let mut parts = all_inputs.to_vec();
+        parts.retain(|other| other.container.is_some() && other.container == input.container);
+        if parts.len() > 1 {
+            return error.with_hint(choice_hint(&parts));
+        }
+        error.with_hint(
             "nothing was imported; leave the file out, or use `docent import csv`, `jsonl`, `items` or `users` with \
              --map FIELD=COLUMN, or join it to another file with --sql",
         )

@@ -10,6 +10,8 @@ use crate::import::attributes::preview_attributes;
 use crate::import::catalog_probe::read_first_items;
 use crate::import::event_preview::preview_events;
 use crate::import::inputs::{self, InputLocation};
+use crate::import::order_answers;
+use crate::import::packed_files::choose_parts;
 use crate::import::pipeline::{self, PipelineOptions};
 use crate::import::report::ImportReport;
 use crate::import::sender::{BatchSender, ImportTarget};
@@ -17,17 +19,18 @@ use crate::import::visitor_merges;
 use crate::path_arguments::InputParser;
 use docent_api::uploads::UploadFormat;
 use docent_ingest::csv::{CsvDialect, CsvEventSource};
-use docent_ingest::detection::{ReadingPlan, TableSample};
+use docent_ingest::detection::{FileContent, ReadingPlan, TableSample};
 use docent_ingest::events::{AdjacencyEventSource, EventDefaults, JsonlEventSource};
 use docent_ingest::file::InputFile;
 use docent_ingest::ga4::VisitorLinks;
 use docent_ingest::item_files::row_format;
 use docent_ingest::multi_item::MultiItemFormat;
-use docent_ingest::orders::OrderLineSource;
+use docent_ingest::orders::OrderRowSource;
 use docent_ingest::row::{self, EntityUpdate, ImportEntity};
 use docent_ingest::time::TimestampParser;
 use docent_ingest::{columns, entities};
 use docent_proto::v1::Event;
+use docent_types::schema::orders::{OrderSettings, find_time_zone};
 use std::fmt;
 
 #[derive(Debug, clap::Subcommand)]
@@ -108,6 +111,14 @@ pub(super) enum FileCommand {
 }
 
 impl FileCommand {
+    fn contents(&self) -> &'static [FileContent] {
+        match self {
+            FileCommand::Users { .. } => &[FileContent::Users],
+            FileCommand::Items { .. } => &[FileContent::Items, FileContent::Stock],
+            _ => &[FileContent::Events, FileContent::Orders],
+        }
+    }
+
     /// Returns true if the files hold events, and false if they hold users or items.
     pub(super) fn reads_events(&self) -> bool {
         matches!(self, FileCommand::Csv { .. } | FileCommand::Adjacency { .. } | FileCommand::Jsonl { .. })
@@ -148,6 +159,7 @@ pub(super) async fn import(
         }
         FileCommand::Adjacency { files, text, .. } => inputs::open(files, text.encoding, report)?,
     };
+    let inputs = choose_parts(inputs, command.contents(), report)?;
     // The ids of a query are the user's choice, and an undo must find the events under the ids that they got.
     match command {
         _ if target.is_undo => {}
@@ -182,10 +194,15 @@ pub(super) async fn import_inputs(
                     .with_hint("import it with `docent import jsonl`: its columns are read as keys"));
             }
             for input in inputs {
-                let file =
-                    EventFile::plan(input, &dialect, UploadFormat::Csv, events.defaults(&delimited.text)?, report)?;
+                let file = EventFile::plan(
+                    input,
+                    &dialect,
+                    UploadFormat::Csv,
+                    in_zone(events.defaults(&delimited.text)?, target).await?,
+                    report,
+                )?;
                 if file.plan.has_orders() {
-                    orders::import(|| file.open_orders(), target, options, report).await?;
+                    orders::import(|settings| file.open_orders(settings), target, options, report).await?;
                     continue;
                 }
                 let source = CsvEventSource::open(file.input, &file.dialect, file.defaults)?;
@@ -205,7 +222,7 @@ pub(super) async fn import_inputs(
             let visitor_links = merge_visitors.then(VisitorLinks::default);
             let dialect = CsvDialect { map: map.concat(), ..CsvDialect::default() };
             for input in inputs {
-                let defaults = events.defaults(text)?;
+                let defaults = in_zone(events.defaults(text)?, target).await?;
                 let file = match format {
                     EventFormatFlag::Auto => EventFile::plan(input, &dialect, UploadFormat::Jsonl, defaults, report)?,
                     _ => EventFile::new(
@@ -217,7 +234,7 @@ pub(super) async fn import_inputs(
                     ),
                 };
                 if file.plan.has_orders() {
-                    orders::import(|| file.open_orders(), target, options, report).await?;
+                    orders::import(|settings| file.open_orders(settings), target, options, report).await?;
                     continue;
                 }
                 let source = JsonlEventSource::open(file.input, &file.dialect.map, file.defaults)?
@@ -235,6 +252,13 @@ pub(super) async fn import_inputs(
         }
     }
     Ok(())
+}
+
+/// Adds the zone that the command or the collection names.
+async fn in_zone(mut defaults: EventDefaults, target: &ImportTarget<'_>) -> Result<EventDefaults> {
+    let name = order_answers::fetch_time_zone(target).await?;
+    defaults.timestamp_parser.zone = name.as_deref().map(find_time_zone).transpose()?;
+    Ok(defaults)
 }
 
 /// A file of events or orders, with the options that its plan has completed.
@@ -280,8 +304,15 @@ impl EventFile {
         Ok(EventFile::new(input, dialect, format, defaults, plan))
     }
 
-    fn open_orders(&self) -> docent_ingest::Result<OrderLineSource> {
-        OrderLineSource::open(self.input.clone(), &self.dialect, self.format, &self.plan, self.defaults.clone())
+    fn open_orders(&self, settings: &OrderSettings) -> docent_ingest::Result<OrderRowSource> {
+        OrderRowSource::open(
+            self.input.clone(),
+            &self.dialect,
+            self.format,
+            &self.plan,
+            self.defaults.clone(),
+            settings,
+        )
     }
 }
 
@@ -292,7 +323,11 @@ async fn import_users(
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
-    let read_options = delimited.read_options()?;
+    let mut read_options = delimited.read_options()?;
+    // The preview of each file reports a schema that cannot be read.
+    if let Ok(declared) = docent_backup::schema::fetch_attribute_types(target.cluster).await {
+        read_options.collection = read_options.collection.with_declared(&declared.users);
+    }
     let timestamp_parser = &read_options.timestamp_parser;
     for input in inputs {
         let format = row_format(&input);
@@ -326,7 +361,7 @@ async fn import_planned_events(
     // The preview may add a rating scale to the schema, which a dry run or an undo must not do.
     let is_read_only = target.is_dry_run || target.is_undo;
     let source = map_types(Box::new(source), target).await?;
-    let source = preview_events(source, plan, target.cluster, is_read_only, report).await?;
+    let source = preview_events(source, plan, target.cluster, is_read_only, target.registry_entry, report).await?;
     pipeline::run_events(source, target, options, report).await
 }
 

@@ -17,10 +17,10 @@ const PASSWORD_VARIABLE: &str = "DOCENT_DATABASE_PASSWORD";
 /// The time limit for connecting and signing in.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// What to do after a failed handshake.
-pub(crate) const TLS_HINT: &str = "the server's certificate must name its host, which MySQL's automatic one does not, \
-                                   and a private CA needs ?sslrootcert=FILE in the URL, with any intermediate CA in \
-                                   that file; sslmode=require alone accepts any certificate, except one of X.509 \
-                                   version 1 from MySQL, and sslmode=disable turns TLS off";
+pub(crate) const TLS_HINT: &str = "a private CA needs ?sslrootcert=FILE in the URL, with any intermediate CA in that \
+                                   file; a certificate that does not name its host, like MySQL's automatic one, also \
+                                   needs sslmode=verify-ca; sslmode=require alone accepts any certificate, and \
+                                   sslmode=disable turns TLS off";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DatabaseEngine {
@@ -34,7 +34,7 @@ pub(crate) enum TlsMode {
     Unverified,
     /// Accepts only a certificate for the host's name from one of these CAs.
     Verified(CaCertificates),
-    /// Accepts a certificate for any name from one of these CAs. Only the driver of PostgreSQL can do that.
+    /// Accepts a certificate for any name from one of these CAs.
     VerifiedIssuer(CaCertificates),
 }
 
@@ -107,9 +107,6 @@ impl DatabaseAddress {
         let tls = choose_tls(ssl_mode.as_deref(), ca_file.as_deref(), is_local)?;
         if socket.is_some() && !matches!(tls, TlsMode::Disabled) {
             return Err(invalid_url("asks for TLS on a Unix socket"));
-        }
-        if engine == DatabaseEngine::Mysql && matches!(tls, TlsMode::VerifiedIssuer(_)) {
-            return Err(CliError::usage("sslmode=verify-ca works only with PostgreSQL").with_hint(TLS_HINT));
         }
         let password = url.password().map(decode).transpose()?;
         let port = url.port().unwrap_or(default_port);

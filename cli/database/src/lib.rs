@@ -8,7 +8,8 @@
 //! | `address` | the connection string, the password and the choice of TLS |
 //! | `query` | the text of a query, and its `:since` |
 //! | `postgres`, `mysql` | running one query in a read-only transaction |
-//! | `postgres_tls` | verifying the certificate of a PostgreSQL server |
+//! | `tls` | verifying a server's certificate |
+//! | `mysql_tls` | encrypting a connection to MySQL |
 //! | `spool` | the temporary file |
 //! | `reader` | running all queries of a command |
 //! | `position` | how current a server's rows are |
@@ -18,13 +19,14 @@
 mod address;
 mod connector;
 mod mysql;
+mod mysql_tls;
 mod position;
 mod postgres;
-mod postgres_tls;
 mod query;
 mod reader;
 mod spool;
 mod time_zone;
+mod tls;
 
 use docent_commands::cli::CommandFuture;
 use docent_commands::database_flags::{ConnectDatabaseArgs, DatabaseFlags, DatabaseRows};

@@ -1,6 +1,7 @@
 //! Runs a query on MySQL or MariaDB. In the text protocol, the server formats every value.
 
 use crate::address::{CONNECT_TIMEOUT, DatabaseAddress, TLS_HINT, TlsMode};
+use crate::mysql_tls::TlsRelay;
 use crate::position::{ReplicationState, SourcePosition};
 use crate::query::QueryRequest;
 use crate::spool::{RowSpool, push_cell};
@@ -24,7 +25,7 @@ const TRANSIENT_CODES: [u16; 8] = [1040, 1053, 1205, 1213, 1317, 1927, 1969, 302
 
 /// Connects, and reads all rows of a query. The kind of an error that may pass is `Unavailable`.
 pub(crate) async fn read(address: &DatabaseAddress, request: &QueryRequest<'_>) -> Result<RowSpool> {
-    let mut connection = connect(address).await?;
+    let (mut connection, _relay) = connect(address).await?;
     let spool = copy_rows(&mut connection, request).await?;
     connection.disconnect().await.map_err(to_cli_error)?;
     Ok(spool)
@@ -32,7 +33,7 @@ pub(crate) async fn read(address: &DatabaseAddress, request: &QueryRequest<'_>) 
 
 /// Connects, and asks how current the server's rows are.
 pub(crate) async fn read_position(address: &DatabaseAddress) -> Result<SourcePosition> {
-    let mut connection = connect(address).await?;
+    let (mut connection, _relay) = connect(address).await?;
     let clock: Option<(i64, String)> = connection.query_first(CLOCK_QUERY).await.map_err(to_cli_error)?;
     let Some((now_ms, read_only)) = clock else { return Err(CliError::failed("the server did not tell its time")) };
     let mut position = SourcePosition::for_primary(now_ms);
@@ -61,7 +62,15 @@ fn replica_lag_s(channel: &Row) -> Option<u32> {
     names.into_iter().find_map(|name| channel.get_opt::<u32, &str>(name))?.ok()
 }
 
-async fn connect(address: &DatabaseAddress) -> Result<Conn> {
+/// Returns the connection, and the relay that must live as long as it does.
+async fn connect(address: &DatabaseAddress) -> Result<(Conn, Option<TlsRelay>)> {
+    let Ok(connected) = tokio::time::timeout(CONNECT_TIMEOUT, open_connection(address)).await else {
+        return Err(CliError::unreachable("connecting timed out"));
+    };
+    connected.map_err(to_cli_error)
+}
+
+async fn open_connection(address: &DatabaseAddress) -> Result<(Conn, Option<TlsRelay>), Error> {
     let options = OptsBuilder::default()
         .ip_or_hostname(address.host.as_str())
         .tcp_port(address.port)
@@ -69,12 +78,18 @@ async fn connect(address: &DatabaseAddress) -> Result<Conn> {
         .prefer_socket(false)
         .db_name(Some(address.database.as_str()))
         .user(Some(address.user.as_str()))
-        .pass(address.password.as_deref())
-        .ssl_opts(tls_options(&address.tls));
-    let Ok(connected) = tokio::time::timeout(CONNECT_TIMEOUT, Conn::new(options)).await else {
-        return Err(CliError::unreachable("connecting timed out"));
-    };
-    connected.map_err(to_cli_error)
+        .pass(address.password.as_deref());
+    if matches!(address.tls, TlsMode::Disabled) {
+        return Ok((Conn::new(options).await?, None));
+    }
+    let relay = TlsRelay::start(address).await?;
+    match Conn::new(options.socket(Some(relay.socket.as_str())).ssl_opts(SslOpts::default())).await {
+        Ok(connection) => Ok((connection, Some(relay))),
+        Err(error @ (Error::Io(_) | Error::Driver(DriverError::ConnectionClosed))) => {
+            Err(relay.handshake_error().await.map_or(error, Error::from))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 async fn copy_rows(connection: &mut Conn, request: &QueryRequest<'_>) -> Result<RowSpool> {
@@ -157,17 +172,6 @@ fn is_binary(column: &Column, bytes: &[u8]) -> bool {
     let is_uuid = column.column_length() == UUID_BYTES && bytes.len() == UUID_BYTES as usize;
     let is_geometry = column.column_type() == ColumnType::MYSQL_TYPE_GEOMETRY;
     column.character_set() == BINARY_CHARACTER_SET && (is_uuid || is_geometry || std::str::from_utf8(bytes).is_err())
-}
-
-fn tls_options(mode: &TlsMode) -> Option<SslOpts> {
-    match mode {
-        TlsMode::Disabled => None,
-        TlsMode::Unverified => Some(SslOpts::default().with_danger_accept_invalid_certs(true)),
-        TlsMode::Verified(certificates) | TlsMode::VerifiedIssuer(certificates) => {
-            let roots = certificates.der_certificates().iter().map(|der| der.to_vec().into()).collect::<Vec<_>>();
-            Some(SslOpts::default().with_disable_built_in_roots(true).with_root_certs(roots))
-        }
-    }
 }
 
 fn to_cli_error(error: Error) -> CliError {

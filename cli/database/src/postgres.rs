@@ -2,9 +2,9 @@
 
 use crate::address::{CONNECT_TIMEOUT, DatabaseAddress, TLS_HINT, TlsMode};
 use crate::position::{ReplicationState, SourcePosition};
-use crate::postgres_tls;
 use crate::query::QueryRequest;
 use crate::spool::RowSpool;
+use crate::tls;
 use docent_commands::error::{CliError, Result};
 use futures::StreamExt;
 use jiff::tz::TimeZone;
@@ -51,7 +51,7 @@ async fn connect(address: &DatabaseAddress) -> Result<(Client, impl Future)> {
     if let Some(password) = &address.password {
         config.password(password);
     }
-    let connecting = config.connect(MakeRustlsConnect::new(postgres_tls::client_config(&address.tls)));
+    let connecting = config.connect(MakeRustlsConnect::new(tls::client_config(&address.tls)));
     let Ok(connected) = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await else {
         return Err(CliError::unreachable("connecting timed out"));
     };

@@ -8,20 +8,36 @@ use rdkafka::Message;
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-/// Returns a record as the readers take it, or `None` for a tombstone, which has no value.
-pub(super) fn to_stream_message(record: &impl Message) -> Option<StreamMessage<'_>> {
-    Some(StreamMessage {
+/// Returns a record as the readers take it. The value of a tombstone is empty.
+fn to_stream_message(record: &impl Message) -> StreamMessage<'_> {
+    StreamMessage {
         topic: record.topic(),
         partition: record.partition(),
         offset: record.offset(),
         timestamp_ms: record.timestamp().to_millis(),
-        value: record.payload()?,
-    })
+        value: record.payload().unwrap_or_default(),
+    }
+}
+
+/// Returns what a record holds, or `None` for a tombstone that is skipped.
+pub(super) fn read_record<R: StreamReader>(
+    record: &impl Message,
+    reader: &mut R,
+    now_ms: i64,
+) -> Option<Vec<Result<R::Record, RejectReason>>> {
+    if record.payload().is_none() {
+        return Some(vec![Ok(reader.read_tombstone(record.key()?)?)]);
+    }
+    let results = reader.read(&to_stream_message(record), now_ms);
+    if let (Some(key), [Ok(parsed)]) = (record.key(), &results[..]) {
+        reader.note_key(key, parsed);
+    }
+    Some(results)
 }
 
 /// Consecutive Kafka records, and the events, items or users that they hold.
 pub(super) struct Batch<T> {
-    /// The records that have a value. They are kept until the cluster has answered, which may still reject one.
+    /// The records that are not skipped. They are kept until the cluster has answered, which may still reject one.
     pub(super) records: Vec<RecordCopy>,
     pub(super) tombstone_count: u64,
     /// What is to be stored, numbered by the index in `records`. There is a second request only if the last record held
@@ -51,16 +67,16 @@ impl<T: ImportRecord> Batch<T> {
 
     /// Reads a record into the batch. `now_ms` bounds future timestamps.
     pub(super) fn add<R: StreamReader<Record = T>>(&mut self, record: &impl Message, reader: &mut R, now_ms: i64) {
-        let Some(message) = to_stream_message(record) else {
+        let Some(results) = read_record(record, reader, now_ms) else {
             self.tombstone_count += 1;
             return;
         };
         let index = self.records.len() as u64;
-        let copy = RecordCopy::new(&message, record.key());
+        let copy = RecordCopy::new(&to_stream_message(record), record.key());
         self.record_bytes += copy.size_bytes();
         self.records.push(copy);
 
-        for result in reader.read(&message, now_ms) {
+        for result in results {
             match result {
                 Ok(parsed) => {
                     let key_hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(R::ordering_key(&parsed));

@@ -1,14 +1,14 @@
 //! `--dry-run`: shows how the first records of the topics would be read. It needs no cluster, and does not join the
 //! group.
 
-use super::batch::to_stream_message;
+use super::batch::read_record;
 use super::offsets::{OffsetClient, to_partition_offsets};
 use super::report::print_warnings;
 use docent_commands::error::{CliError, Result};
 use docent_commands::output::{self, OutputFormat, pluralize};
 use docent_ingest::row::EntityUpdate;
-use docent_ingest::stream::StreamReader;
-use docent_proto::v1::{Event, Item, User};
+use docent_ingest::stream::{EventOrOrder, StreamReader};
+use docent_proto::v1::{Item, Order, User};
 use docent_runtime::{Clock, SystemClock};
 use rdkafka::Offset;
 use rdkafka::consumer::Consumer;
@@ -29,9 +29,18 @@ pub(super) trait Describe {
     fn describe(&self) -> String;
 }
 
-impl Describe for Event {
+impl Describe for EventOrOrder {
     fn describe(&self) -> String {
-        docent_commands::import::event_preview::describe_event(self)
+        match self {
+            EventOrOrder::Event(event) => docent_commands::import::event_preview::describe_event(event),
+            EventOrOrder::Order(Order { order_id, user_id, status, lines, refunds, .. }) => {
+                let lines = Vec::from_iter(lines.iter().map(|line| (&line.item_id, line.paid, &line.status)));
+                format!(
+                    "order {order_id} of {user_id}, status {status}, lines {lines:?}, {}",
+                    pluralize(refunds.len() as u64, "refund")
+                )
+            }
+        }
     }
 }
 
@@ -114,12 +123,11 @@ fn read_sample<R: StreamReader<Record: Describe>>(offsets: &OffsetClient, reader
 impl TopicSample {
     fn add<R: StreamReader<Record: Describe>>(&mut self, record: &impl rdkafka::Message, reader: &mut R) {
         self.records += 1;
-        let Some(message) = to_stream_message(record) else {
+        let Some(mut results) = read_record(record, reader, SystemClock::default().now_ms()) else {
             self.tombstones += 1;
             return;
         };
-        let origin = format!("{} partition {} offset {}", message.topic, message.partition, message.offset);
-        let mut results = reader.read(&message, SystemClock::default().now_ms());
+        let origin = format!("{} partition {} offset {}", record.topic(), record.partition(), record.offset());
         reader.personal_data_filter().apply(results.iter_mut().flatten());
         self.dead_letters += u64::from(results.iter().any(Result::is_err));
         for result in results {

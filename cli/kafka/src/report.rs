@@ -29,7 +29,7 @@ const LAG: &str = "docent_kafka_lag";
 const PLAIN_COUNTERS: [(&str, &str); 5] = [
     (RECORDS, "Kafka records that this connector has finished, including dead letters and tombstones."),
     (DEAD_LETTERS, "Records that were written to the dead-letter topic or file."),
-    (TOMBSTONES, "Records without a value, which are skipped."),
+    (TOMBSTONES, "Records without a value that are skipped."),
     (OFFSET_RESETS, "Times that a committed offset was out of range, so that records may have been missed."),
     (ASSIGNMENTS, "Rebalances of the group that this connector has completed."),
 ];

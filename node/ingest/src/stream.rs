@@ -2,11 +2,13 @@
 //!
 //! A message holds one JSON object, which is mapped like a line of a JSON Lines file. The result depends only on the
 //! message, and not on those before it, so a message that is delivered again gives the same records with the same ids.
+//! Only a tombstone is skipped if the message before it shows that keys are not ids.
 
-use crate::change_records::is_snapshot;
+use crate::catalog::CollectionAttributes;
+use crate::change_records::{DELETED_KEY, is_snapshot};
 use crate::columns;
 use crate::convert::{AttributeConverter, AttributeFormats};
-use crate::entities::{validate_item, validate_user};
+use crate::entities::{EntityBuilder, ReadableEntity};
 use crate::error::Result;
 use crate::events::{EventDefaults, hash_field};
 use crate::json::{self, JsonObject};
@@ -14,10 +16,12 @@ use crate::lines::MAX_LINE_BYTES;
 use crate::object_mapper::{EventFormat, MappedEvent, ObjectMapper};
 use crate::orders::{ORDER_FIELDS, OrderMessageReader, maps_orders};
 use crate::personal_data::PersonalDataFilter;
-use crate::row::{EntityUpdate, ImportEntity, ImportRecord, RejectReason, warn_if_float_id};
+use crate::row::{EntityUpdate, ImportRecord, RejectReason};
 use crate::warnings::ImportWarnings;
-use docent_proto::v1::{Event, Item, User};
+use docent_proto::v1::{Event, Order};
 use docent_types::legacy::reserved_keys::UNDATED_KEY;
+use docent_types::personal_data::PersonalFields;
+use docent_types::schema::orders::OrderSettings;
 use docent_types::schema::{AttributeSchema, AttributeTypes, INTERACTION};
 use encoding_rs::Encoding;
 
@@ -56,12 +60,26 @@ pub trait StreamReader: Send + Sync + 'static {
     /// bounds future timestamps.
     fn read(&mut self, message: &StreamMessage<'_>, now_ms: i64) -> Vec<Result<Self::Record, RejectReason>>;
 
+    /// Tells the reader the key of the message from which it has read `record`.
+    fn note_key(&mut self, _key: &[u8], _record: &Self::Record) {}
+
+    /// Returns the deletion for a message that has a key and no value, or `None` if the message is to be skipped.
+    fn read_tombstone(&mut self, _key: &[u8]) -> Option<Self::Record> {
+        None
+    }
+
     /// Returns a key such that records with equal keys must be stored in the order of their messages.
     fn ordering_key(record: &Self::Record) -> &str;
 
     /// Makes the reader convert attributes to the types that the cluster's schema declares, and reject what does not
     /// fit.
     fn set_attribute_schema(&mut self, attributes: AttributeSchema);
+
+    /// Sets what the shop has said about its orders.
+    fn set_order_settings(&mut self, _settings: OrderSettings) {}
+
+    /// Makes a reader of items keep the spellings that the collection has.
+    fn set_collection(&mut self, _collection: CollectionAttributes) {}
 
     /// Returns the filter that records must pass before they are stored. It is not part of [`Self::read`], because one
     /// message does not show that a value is nearly unique.
@@ -75,7 +93,6 @@ pub trait StreamReader: Send + Sync + 'static {
 pub struct EventStreamReader {
     format: StreamFormat,
     mapper: ObjectMapper,
-    orders: OrderMessageReader,
     personal_data: PersonalDataFilter,
 }
 
@@ -90,7 +107,17 @@ impl EventStreamReader {
         }
         let mapper = format.mapper();
         let personal_data = PersonalDataFilter::new(AttributeTypes::new(), mapper.warnings.clone());
-        Ok(EventStreamReader { orders: OrderMessageReader::new(mapper.clone()), personal_data, mapper, format })
+        Ok(EventStreamReader { personal_data, mapper, format })
+    }
+
+    fn read_object(&self, object: JsonObject, message: &StreamMessage<'_>) -> Vec<Result<Event, RejectReason>> {
+        let is_snapshot = is_snapshot(&object);
+        let mut events = self.mapper.read_events(object);
+        // Each snapshot has a later time, which must not make its rows seem newer than an erasure.
+        for mapped in events.iter_mut().flatten().filter(|mapped| is_snapshot && mapped.event.timestamp_ms.is_none()) {
+            mapped.event.context.insert(UNDATED_KEY.to_owned(), "1".to_owned());
+        }
+        events.into_iter().map(|mapped| self.complete_event(mapped?, message)).collect()
     }
 
     /// Fills in what an event of a message lacks, and validates it.
@@ -120,25 +147,10 @@ impl StreamReader for EventStreamReader {
 
     fn read(&mut self, message: &StreamMessage<'_>, now_ms: i64) -> Vec<Result<Event, RejectReason>> {
         self.format.defaults.now_ms = now_ms;
-        let object = match self.format.parse(message.value) {
-            Ok(object) => object,
-            Err(reason) => return vec![Err(reason)],
-        };
-        if self.format.event_format == EventFormat::Auto {
-            // The clock is a safe fallback here, because an erasure covers every order line without a time.
-            match self.orders.read(&object, message.timestamp_ms.unwrap_or(now_ms), &self.format.defaults) {
-                Ok(Some(events)) => return events,
-                Ok(None) => {}
-                Err(error) => return vec![Err(RejectReason::for_line(error.to_string()))],
-            }
+        match self.format.parse(message.value) {
+            Ok(object) => self.read_object(object, message),
+            Err(reason) => vec![Err(reason)],
         }
-        let is_snapshot = is_snapshot(&object);
-        let mut events = self.mapper.read_events(object);
-        // Each snapshot has a later time, which must not make its rows seem newer than an erasure.
-        for mapped in events.iter_mut().flatten().filter(|mapped| is_snapshot && mapped.event.timestamp_ms.is_none()) {
-            mapped.event.context.insert(UNDATED_KEY.to_owned(), "1".to_owned());
-        }
-        events.into_iter().map(|mapped| self.complete_event(mapped?, message)).collect()
     }
 
     /// A later event with the same id replaces the value of an earlier one.
@@ -156,6 +168,94 @@ impl StreamReader for EventStreamReader {
 
     fn warnings(&self) -> ImportWarnings {
         self.mapper.warnings.clone()
+    }
+}
+
+/// What a message of a topic of events holds.
+#[derive(Clone, Debug, PartialEq)]
+pub enum EventOrOrder {
+    Event(Event),
+    /// The line that has changed, as a partial order.
+    Order(Order),
+}
+
+impl ImportRecord for EventOrOrder {
+    fn size_bytes(&self) -> usize {
+        match self {
+            EventOrOrder::Event(event) => event.size_bytes(),
+            EventOrOrder::Order(order) => order.size_bytes(),
+        }
+    }
+
+    fn personal_fields(&mut self) -> Option<PersonalFields<'_>> {
+        match self {
+            EventOrOrder::Event(event) => event.personal_fields(),
+            EventOrOrder::Order(order) => order.personal_fields(),
+        }
+    }
+}
+
+/// Reads the messages that hold order lines as orders, and all others as events.
+pub struct EventOrOrderReader {
+    events: EventStreamReader,
+    orders: OrderMessageReader,
+    settings: OrderSettings,
+}
+
+impl EventOrOrderReader {
+    /// # Errors
+    /// The same as [`EventStreamReader::new`].
+    pub fn new(format: StreamFormat) -> Result<EventOrOrderReader> {
+        let events = EventStreamReader::new(format)?;
+        let orders = OrderMessageReader::new(events.mapper.clone());
+        Ok(EventOrOrderReader { events, orders, settings: OrderSettings::default() })
+    }
+}
+
+impl StreamReader for EventOrOrderReader {
+    type Record = EventOrOrder;
+
+    fn read(&mut self, message: &StreamMessage<'_>, now_ms: i64) -> Vec<Result<EventOrOrder, RejectReason>> {
+        let format = &mut self.events.format;
+        format.defaults.now_ms = now_ms;
+        let object = match format.parse(message.value) {
+            Ok(object) => object,
+            Err(reason) => return vec![Err(reason)],
+        };
+        if format.event_format == EventFormat::Auto {
+            // The clock is a safe fallback here, because an erasure covers every order line without a time.
+            match self.orders.read(&object, message.timestamp_ms.unwrap_or(now_ms), &format.defaults, &self.settings) {
+                Ok(Some(orders)) => {
+                    return orders.into_iter().map(|read| Ok(EventOrOrder::Order(read?.into()))).collect();
+                }
+                Ok(None) => {}
+                Err(error) => return vec![Err(RejectReason::for_line(error.to_string()))],
+            }
+        }
+        self.events.read_object(object, message).into_iter().map(|event| event.map(EventOrOrder::Event)).collect()
+    }
+
+    fn ordering_key(record: &EventOrOrder) -> &str {
+        match record {
+            EventOrOrder::Event(event) => EventStreamReader::ordering_key(event),
+            EventOrOrder::Order(order) => order.ordering_key().unwrap_or_default(),
+        }
+    }
+
+    fn set_attribute_schema(&mut self, attributes: AttributeSchema) {
+        self.events.set_attribute_schema(attributes);
+    }
+
+    fn set_order_settings(&mut self, settings: OrderSettings) {
+        self.settings = settings;
+    }
+
+    fn personal_data_filter(&mut self) -> &mut PersonalDataFilter {
+        self.events.personal_data_filter()
+    }
+
+    fn warnings(&self) -> ImportWarnings {
+        self.events.warnings()
     }
 }
 
@@ -181,70 +281,89 @@ pub struct EntityStreamReader<T> {
     mapper: ObjectMapper,
     attribute_types: AttributeTypes,
     personal_data: PersonalDataFilter,
-    read_entity: fn(&ObjectMapper, JsonObject) -> Result<EntityUpdate<T>, RejectReason>,
-    validate: fn(&T) -> Result<Option<&'static str>, RejectReason>,
+    /// The attributes of the stored items, without those that only the schema has.
+    collection: CollectionAttributes,
+    builder: EntityBuilder<T>,
+    /// The key of the latest message that had a value, and the id in that value.
+    latest_key: Option<(Vec<u8>, String)>,
 }
 
-impl EntityStreamReader<Item> {
+impl<T: ReadableEntity> EntityStreamReader<T> {
     /// # Errors
-    /// The format's `map` names a field that items do not have.
-    pub fn for_items(format: StreamFormat) -> Result<Self> {
-        columns::check_map(&format.map, &columns::ITEM_FIELDS)?;
+    /// The format's `map` names a field that these records do not have.
+    pub fn new(format: StreamFormat) -> Result<Self> {
+        columns::check_map(&format.map, T::FIELDS)?;
         let mapper = format.mapper();
         Ok(EntityStreamReader {
             personal_data: PersonalDataFilter::new(AttributeTypes::new(), mapper.warnings.clone()),
+            builder: mapper.entity_builder(CollectionAttributes::default()),
             mapper,
             format,
             attribute_types: AttributeTypes::new(),
-            read_entity: ObjectMapper::read_item,
-            validate: validate_item,
+            collection: CollectionAttributes::default(),
+            latest_key: None,
         })
     }
-}
 
-impl EntityStreamReader<User> {
-    /// # Errors
-    /// The format's `map` names a field that users do not have.
-    pub fn for_users(format: StreamFormat) -> Result<Self> {
-        columns::check_map(&format.map, &columns::USER_FIELDS)?;
-        let mapper = format.mapper();
-        Ok(EntityStreamReader {
-            personal_data: PersonalDataFilter::new(AttributeTypes::new(), mapper.warnings.clone()),
-            mapper,
-            format,
-            attribute_types: AttributeTypes::new(),
-            read_entity: ObjectMapper::read_user,
-            validate: validate_user,
-        })
+    fn renew_builder(&mut self) {
+        self.builder = self.mapper.entity_builder(self.collection.clone().with_declared(&self.attribute_types));
     }
-}
 
-impl<T: ImportEntity> EntityStreamReader<T> {
-    fn read_update(&self, value: &[u8]) -> Result<EntityUpdate<T>, RejectReason> {
-        let warnings = &self.mapper.warnings;
-        let update = (self.read_entity)(&self.mapper, self.format.parse(value)?)?;
-        if let Some(warning) = (self.validate)(&update.record)? {
-            warnings.record(warning);
+    /// Reads a key as a deleted row. Kafka Connect writes the columns of the primary key, and others the id alone.
+    fn read_key(&mut self, key: &[u8]) -> Result<EntityUpdate<T>, RejectReason> {
+        let mut mapper = self.mapper.clone();
+        let mut row = self.format.parse(key).or_else(|reason| {
+            let text = str::from_utf8(key).ok().filter(|text| !text.contains(char::is_control)).ok_or(reason)?;
+            mapper.map.clear();
+            let id = serde_json::from_str::<String>(text).unwrap_or_else(|_| text.to_owned());
+            Ok::<_, RejectReason>(JsonObject::from_iter([(T::FIELDS[0].0.to_owned(), id.into())]))
+        })?;
+        if let Some(serde_json::Value::Object(payload)) = row.remove("payload") {
+            row = payload;
         }
-        update.check_removals()?;
-        warn_if_float_id("the id", update.record.id(), warnings);
+        row.insert(DELETED_KEY.to_owned(), "true".into());
+        let update = T::build(mapper.read_values::<T>(row)?, &mut self.builder)?;
+        self.builder.check(update)
+    }
+
+    fn read_update(&mut self, value: &[u8]) -> Result<EntityUpdate<T>, RejectReason> {
+        let update = T::build(self.mapper.read_values::<T>(self.format.parse(value)?)?, &mut self.builder)?;
+        let update = self.builder.check(update)?;
 
         // A converter that had learned from earlier messages would read this one differently after a restart.
         let mut converter = AttributeConverter::with_formats(
             self.attribute_types.clone(),
             AttributeFormats::default(),
             self.mapper.timestamp_parser.clone(),
-            warnings.clone(),
+            self.mapper.warnings.clone(),
         );
         converter.convert_and_check(update)
     }
 }
 
-impl<T: ImportEntity + Sync> StreamReader for EntityStreamReader<T> {
+impl<T: ReadableEntity + Sync> StreamReader for EntityStreamReader<T> {
     type Record = EntityUpdate<T>;
 
     fn read(&mut self, message: &StreamMessage<'_>, _now_ms: i64) -> Vec<Result<EntityUpdate<T>, RejectReason>> {
         vec![self.read_update(message.value)]
+    }
+
+    fn note_key(&mut self, key: &[u8], update: &EntityUpdate<T>) {
+        self.latest_key = Some((key.to_vec(), update.record.id().to_owned()));
+    }
+
+    fn read_tombstone(&mut self, key: &[u8]) -> Option<EntityUpdate<T>> {
+        // A table's primary key need not be the item's id, and would then hide another item.
+        let has_other_keys = self.latest_key.clone().is_some_and(|(latest_key, id)| {
+            !self.read_key(&latest_key).is_ok_and(|deletion| deletion.record.id() == id)
+        });
+        let problem = match self.read_key(key) {
+            Ok(deletion) if !has_other_keys => return Some(deletion),
+            Ok(_) => "the keys are not the ids; in Debezium, set delete.tombstone.handling.mode=rewrite".to_owned(),
+            Err(reason) => reason.message,
+        };
+        self.mapper.warnings.record(format!("a tombstone is skipped: {problem}"));
+        None
     }
 
     fn ordering_key(update: &EntityUpdate<T>) -> &str {
@@ -253,7 +372,16 @@ impl<T: ImportEntity + Sync> StreamReader for EntityStreamReader<T> {
 
     fn set_attribute_schema(&mut self, attributes: AttributeSchema) {
         self.personal_data.declared = attributes.users.clone();
-        self.attribute_types = T::attribute_types(attributes);
+        let types = T::attribute_types(attributes);
+        if types != self.attribute_types {
+            self.attribute_types = types;
+            self.renew_builder();
+        }
+    }
+
+    fn set_collection(&mut self, collection: CollectionAttributes) {
+        self.collection = collection;
+        self.renew_builder();
     }
 
     fn personal_data_filter(&mut self) -> &mut PersonalDataFilter {
@@ -322,6 +450,33 @@ mod tests {
 
     fn read_event(message: StreamMessage<'_>) -> Result<Event, RejectReason> {
         EventStreamReader::new(format(&[])).unwrap().read(&message, 1_700_000_000_000).remove(0)
+    }
+
+    #[test]
+    fn a_tombstone_hides_the_item_of_its_key_unless_the_keys_are_something_else() {
+        let mut reader = EntityStreamReader::<docent_proto::v1::Item>::new(format(&[])).unwrap();
+        let with_schema = r#"{"schema":{"type":"struct"},"payload":{"id":7}}"#;
+        for key in ["7", r#""7""#, r#"{"id":7}"#, with_schema] {
+            let item = reader.read_tombstone(key.as_bytes()).unwrap().record;
+            assert_eq!((item.item_id.as_str(), item.expires_ms), ("7", Some(0)), "{key}");
+        }
+        let update = reader.read(&message(br#"{"id":8,"item_id":"mug"}"#), 0).remove(0).unwrap();
+        reader.note_key(br#"{"id":8}"#, &update);
+        assert!(reader.read_tombstone(br#"{"id":8}"#).is_none());
+        let mut users = EntityStreamReader::<docent_proto::v1::User>::new(format(&[])).unwrap();
+        assert!(users.read_tombstone(b"ann").is_none());
+    }
+
+    #[test]
+    fn a_changed_order_line_is_a_partial_order_whose_status_means_what_the_schema_says() {
+        let mut reader = EventOrOrderReader::new(format(&[("order_id", "number")])).unwrap();
+        let line = message(br#"{"number":"7","user_id":"u","sku":"a","quantity":2,"price":5,"status":"Zurueck"}"#);
+        assert!(reader.read(&line, 9_000)[0].is_err());
+        let statuses = [("Zurueck".to_owned(), docent_types::schema::orders::StatusMeaning::Returned)].into();
+        reader.set_order_settings(OrderSettings { statuses, ..OrderSettings::default() });
+        let Ok(EventOrOrder::Order(order)) = reader.read(&line, 9_000).remove(0) else { panic!("expected an order") };
+        assert_eq!((order.extent.as_str(), order.lines[0].paid), ("partial", Some(10.0)));
+        assert!([&order.status, &order.lines[0].status].contains(&&"returned".to_owned()));
     }
 
     #[test]
@@ -398,7 +553,8 @@ mod tests {
 
     #[test]
     fn the_change_record_of_a_deleted_row_hides_its_item() {
-        let mut reader = EntityStreamReader::for_items(format(&[("item_id", "after.code")])).unwrap();
+        let mut reader =
+            EntityStreamReader::<docent_proto::v1::Item>::new(format(&[("item_id", "after.code")])).unwrap();
         let deletion = message(br#"{"before":{"code":"lamp"},"after":null,"op":"d"}"#);
         let item = reader.read(&deletion, 0).remove(0).unwrap().record;
         assert_eq!((item.item_id.as_str(), item.expires_ms), ("lamp", Some(0)));
@@ -406,7 +562,8 @@ mod tests {
 
     #[test]
     fn an_item_is_read_the_same_whatever_came_before_it() {
-        let mut reader = EntityStreamReader::for_items(format(&[("item_id", "product.code")])).unwrap();
+        let mut reader =
+            EntityStreamReader::<docent_proto::v1::Item>::new(format(&[("item_id", "product.code")])).unwrap();
         let items = [("sale".to_owned(), AttributeType::Flag)].into();
         reader.set_attribute_schema(AttributeSchema { items, ..AttributeSchema::default() });
         let lamp = message(br#"{"product":{"code":"lamp"},"price":"2.50 EUR","sale":"yes"}"#);

@@ -69,11 +69,12 @@ const GATEWAY_FOLDERS: &FolderTable = &[
     ("query_server", &["settings", "gateway"]),
 ];
 
-/// The first six rows are shared code. The others are groups of handlers, of which none may use another.
+/// The rows before `backups` are shared code. The others are groups of handlers, of which none may use another.
 const HANDLER_FOLDERS: &FolderTable = &[
     ("event_deleter", &[]),
     ("event_mappings", &[]),
     ("listing", &[]),
+    ("local_times", &[]),
     ("personal_data", &[]),
     ("purge_status", &[]),
     ("schema_writer", &[]),
@@ -83,8 +84,8 @@ const HANDLER_FOLDERS: &FolderTable = &[
     ("collections", &["statistics"]),
     ("collector", &["event_mappings"]),
     ("experiments", &[]),
-    ("exports", &["personal_data"]),
-    ("imports", &["event_deleter", "listing", "schema_writer"]),
+    ("exports", &["local_times", "personal_data"]),
+    ("imports", &["event_deleter", "listing", "results", "schema_writer"]),
     ("items", &["listing"]),
     ("keys", &[]),
     ("quality", &["event_mappings", "listing"]),
@@ -92,7 +93,7 @@ const HANDLER_FOLDERS: &FolderTable = &[
     ("scenarios", &[]),
     ("schema", &["schema_writer"]),
     ("training", &[]),
-    ("users", &["listing", "personal_data", "purge_status"]),
+    ("users", &["listing", "local_times", "personal_data", "purge_status"]),
 ];
 
 const ALGORITHM_FOLDERS: &FolderTable = &[

@@ -5,6 +5,7 @@
 //! | `state_machine` | `apply`: the checks that all commands pass, and the choice of a command's module |
 //! | `append_command`, `legacy` | the events of an append with their rules, in today's format and in format 35 |
 //! | `append` | storing events, and keeping or replacing those with the same id |
+//! | `batch_attempts` | the events that an earlier attempt at the same batch has stored |
 //! | [`folding`] | moving single events into blocks |
 //! | `profile_writes` | writes of attributes and blocked items |
 //! | `profiles` | reads of a user's record and blocks |
@@ -12,7 +13,9 @@
 //! | `import` | partial updates of users by imports |
 //! | [`vectors`] | the vectors that were imported for users |
 //! | `conditional_writes` | writes that need an expected revision, or must not be late |
+//! | [`orders`] | readings of orders, and the settlement of their copies |
 //! | `order_lines` | the replacement and removal of the event of an order line |
+//! | `replaced_events` | what imports have replaced, for their undo |
 //! | [`order_owners`] | the directory of orders, and the reads that confirm its hints |
 //! | `impressions` | additions to the impressions of a list, and removals from them |
 //! | [`early_refunds`] | refunds that arrive before their order |
@@ -32,6 +35,7 @@
 
 mod append;
 mod append_command;
+mod batch_attempts;
 pub mod browser_quota;
 mod conditional_writes;
 pub mod early_refunds;
@@ -50,10 +54,12 @@ pub mod merge;
 mod opt_outs;
 mod order_lines;
 pub mod order_owners;
+pub mod orders;
 mod profile_writes;
 mod profiles;
 pub mod purge;
 pub mod recommendation_store;
+mod replaced_events;
 mod restored_records;
 pub(crate) mod state_machine;
 pub mod stored_results;

@@ -140,7 +140,12 @@ impl Model {
                 unreachable!("these commands are tested beside their module")
             }
             UserCommand::Split(_) => unreachable!("this command is tested in splits.rs"),
-            UserCommand::AppendEvents { .. } | UserCommand::FoldEvents(_) | UserCommand::UndoEvents { .. } => {
+            UserCommand::AppendEvents { .. }
+            | UserCommand::FoldEvents(_)
+            | UserCommand::UndoEvents { .. }
+            | UserCommand::WriteOrders(_)
+            | UserCommand::CorrectErasedOrders(_)
+            | UserCommand::RestoreReplaced { .. } => {
                 unreachable!("these commands are tested in blocks.rs")
             }
             UserCommand::Idempotent { command, .. } => self.apply(log_index, *command),

@@ -11,6 +11,7 @@ use docent_placement::hash::{fingerprint, user_revision};
 use docent_shard::layout::key;
 use docent_shard::reads::export::{self, SequencedEvent};
 use docent_shard::{InMemoryView, StateView};
+use docent_types::append::{AppendPolicy, BatchAttempt, EventBatch};
 use docent_types::command::{UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
 use docent_types::schema::Schema;
@@ -146,7 +147,7 @@ fn hidden(user: &ModelUser) -> Vec<ItemId> {
                 let is_liked = liked.iter().any(|like| like.item_id == event.item_id);
                 event.value.is_some_and(|value| value >= 3.5 || !is_liked)
             }
-            "purchase" => event.timestamp_ms > NOW_MS - 90 * 86_400_000,
+            "purchase" => event.timestamp_ms > NOW_MS - 90 * 86_400_000 && !is_gift(user, event),
             _ => false,
         };
         if hides_item {
@@ -154,6 +155,18 @@ fn hidden(user: &ModelUser) -> Vec<ItemId> {
         }
     }
     hidden.into_iter().collect()
+}
+
+/// Returns true for a purchase at the price 0 if something was paid at the same time, but not for its item.
+fn is_gift(user: &ModelUser, event: &Event) -> bool {
+    let events = user.events.values().map(|stored| &stored.event);
+    let mut paid = events
+        .filter(|other| {
+            &*other.event_type == "purchase" && other.timestamp_ms == event.timestamp_ms && other.value > Some(0.0)
+        })
+        .peekable();
+    let is_free = &*event.event_type == "purchase" && event.value == Some(0.0);
+    is_free && paid.peek().is_some() && paid.all(|other| other.item_id != event.item_id)
 }
 
 /// Returns true if the user gave the event's item a low rating at the time of the event or later.
@@ -175,7 +188,7 @@ fn positives(user: &ModelUser) -> Vec<Interaction> {
     let mut newest: BTreeMap<ItemId, i64> = BTreeMap::new();
     for SequencedEvent { event, .. } in user.events.values() {
         let is_like = &*event.event_type != "rating" || event.value.is_some_and(|value| value >= 3.5);
-        if is_like && !is_overridden_by_low_rating(user, event) {
+        if is_like && !is_gift(user, event) && !is_overridden_by_low_rating(user, event) {
             let last_ms = newest.entry(event.item_id.clone()).or_insert(event.timestamp_ms);
             *last_ms = event.timestamp_ms.max(*last_ms);
         }
@@ -326,6 +339,31 @@ fn a_retried_opt_in_does_not_undo_a_later_opt_out() {
     let results = apply_users(&mut state, 1, &[opt_in.clone(), opt_out, opt_in], 3);
     assert_eq!((&results[2].outcome, results[2].effects.users_changed.len()), (&UserOutcome::Done, 0));
     assert!(!user_shard().user(&state, &user_id(0)).unwrap().unwrap().consent.collect);
+}
+
+#[test]
+fn a_retry_that_is_divided_differently_reports_only_other_events_as_duplicates() {
+    use EventOutcome::{Accepted, Duplicate};
+    let mut state = InMemoryView::default();
+    let mut log_index = 0;
+    let mut send = |batch_key, attempt, numbers: &[_]| {
+        let events: Vec<Event> =
+            numbers.iter().map(|number| Event { import: Some(1), ..view(*number, 1, 1) }).collect();
+        let mut events = EventBatch::new(&events);
+        events.set_attempt(Some(BatchAttempt { batch_key, id: attempt }));
+        let command = Box::new(UserCommand::AppendEvents { events, policy: AppendPolicy::Replace });
+        log_index += 1;
+        let command = UserCommand::Idempotent { idempotency_key: log_index, command, timing: None };
+        match apply_users(&mut state, log_index, &[command], 1).remove(0).outcome {
+            UserOutcome::Events(outcomes) => outcomes,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(send(1, 1, &[1]), [Accepted]);
+    assert_eq!(send(2, 2, &[1, 2, 2, 3]), [Duplicate, Accepted, Duplicate, Accepted]);
+    assert_eq!(send(2, 2, &[3]), [Duplicate], "a second command of one attempt is no retry");
+    assert_eq!(send(2, 3, &[1, 2, 2, 4]), [Duplicate, Accepted, Duplicate, Accepted]);
+    assert_eq!(send(3, 4, &[2, 4]), [Duplicate, Duplicate]);
 }
 
 #[test]

@@ -298,7 +298,7 @@ impl AttributeConverter {
         }
         let number = WrittenNumber::read(value).filter(|number| is_meant_as_amount || number.has_currency());
         if number.is_none() {
-            if self.known.currencies.contains_key(name) {
+            if is_meant_as_amount && !self.attribute_types.contains_key(name) {
                 self.warnings.record(format!("{name} is not a price and is kept as text; write it as 1299.00 EUR"));
             }
             return Ok(None);

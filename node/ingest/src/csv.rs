@@ -18,6 +18,9 @@ use crate::warnings::ImportWarnings;
 use docent_api::uploads::UploadFormat;
 use docent_proto::v1::Event;
 
+/// An event has no long texts, and a low limit keeps two stray quotes from taking many rows with them.
+const MAX_EVENT_LINES: usize = 200;
+
 /// Parsing options for a delimited file.
 #[derive(Clone, Debug)]
 pub struct CsvDialect {
@@ -116,7 +119,7 @@ impl CsvEventSource {
     /// The file cannot be read, or lacks a column for the user, the item, or a mapped or context field.
     pub fn open(input: InputFile, dialect: &CsvDialect, mut defaults: EventDefaults) -> Result<CsvEventSource> {
         let item_lists = Box::new(ItemListReader::open(&input, dialect, &defaults)?);
-        let mut records = dialect.open_records(&input)?;
+        let mut records = dialect.open_records(&input)?.with_max_record_lines(MAX_EVENT_LINES);
         let columns =
             dialect.read_columns(&input, &mut records, CSV_EVENT_FIELDS.as_slice(), &["user_id", "item_id"])?;
 
@@ -303,8 +306,8 @@ impl ImportSource for CsvEventSource {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
     use crate::test_support::{DEFAULT_TIMESTAMP_MS, event_defaults, owned_pairs, read_rows, rejection, temp_input};
+    use std::collections::BTreeMap;
 
     fn read_csv(text: &str, dialect: &CsvDialect) -> Vec<SourceRow<Event>> {
         let (_dir, input) = temp_input(text);

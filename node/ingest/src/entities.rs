@@ -40,9 +40,6 @@ use std::hash::{BuildHasher, RandomState};
 /// The maximum number of ids that are tracked to warn about duplicates. Their hashes take 18 MB.
 const MAX_TRACKED_IDS: usize = 1_500_000;
 
-/// The maximum number of lines of one row. The HTML of a table of sizes has a line for each cell.
-pub(crate) const MAX_ROW_LINES: usize = 5_000;
-
 /// The attributes that a record mentions. `None` removes one.
 pub(crate) type AttributeValues = BTreeMap<String, Option<String>>;
 
@@ -165,7 +162,7 @@ impl<T: ReadableEntity> EntitySource<T> {
         let mut notes = Vec::new();
         let formats = ColumnFormats::new(&input, dialect, format);
         let (reader, columns): (Box<dyn EntityRowReader>, _) = if format == UploadFormat::Csv {
-            let mut records = dialect.open_records(&input)?.with_max_record_lines(MAX_ROW_LINES);
+            let mut records = dialect.open_records(&input)?;
             records.report_to(&builder.warnings);
             let columns = dialect.read_columns(&input, &mut records, T::FIELDS, &[T::FIELDS[0].0])?;
             notes.push(columns::describe_mapping(&columns.mapped_fields()));

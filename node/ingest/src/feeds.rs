@@ -30,7 +30,7 @@ pub use formats::{FEED_FORMATS, FeedFormat};
 use crate::column_formats::ColumnFormats;
 use crate::csv::CsvDialect;
 use crate::detection::ReadingPlan;
-use crate::entities::{EntityBuilder, EntityReadOptions, EntityRow, EntityRowReader, EntitySource, MAX_ROW_LINES};
+use crate::entities::{EntityBuilder, EntityReadOptions, EntityRow, EntityRowReader, EntitySource};
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::messages::pluralize;
@@ -188,7 +188,7 @@ struct TableRows {
 impl TableRows {
     /// Opens the file, and returns its header too.
     fn open(input: &InputFile, dialect: &CsvDialect) -> Result<(TableRows, Vec<String>)> {
-        let mut records = dialect.open_records(input)?.with_max_record_lines(MAX_ROW_LINES);
+        let mut records = dialect.open_records(input)?;
         let header = records::read_header(&mut records, input.name())?;
         let has_partition = !input.partition().is_empty();
         Ok((TableRows { name: input.name().to_owned(), records, column_count: header.len(), has_partition }, header))

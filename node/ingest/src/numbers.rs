@@ -244,7 +244,7 @@ fn are_thousands_groups(groups: &[&str]) -> bool {
 }
 
 /// Returns the currency that a symbol or a code of ISO 4217 stands for.
-fn parse_currency(unit: &str) -> Option<&'static str> {
+pub(crate) fn parse_currency(unit: &str) -> Option<&'static str> {
     if let Some(&(_, currency)) = CURRENCY_SYMBOLS.iter().find(|(symbol, _)| *symbol == unit) {
         return Some(currency);
     }

@@ -12,7 +12,7 @@ use crate::warnings::ImportWarnings;
 use docent_api::uploads::MAX_DELIMITER_BYTES;
 
 /// The maximum number of lines and bytes of a record with line breaks. Beyond them, its quote counts as unclosed.
-const MAX_RECORD_LINES: usize = 200;
+const MAX_RECORD_LINES: usize = 5_000;
 const MAX_RECORD_BYTES: usize = 1 << 20;
 /// The maximum number of fields of one record. Each takes memory even if it is empty.
 const MAX_FIELDS: usize = 10_000;
@@ -20,7 +20,8 @@ const MAX_FIELDS: usize = 10_000;
 /// The delimiters that are detected, in order of preference.
 const DELIMITERS: [&str; 5] = [",", "\t", ";", "|", "::"];
 
-/// Detection stops looking ahead once it has seen this many bytes.
+/// Detection stops looking ahead once it has seen this many lines or bytes.
+const MAX_HEAD_LINES: usize = 200;
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// The quoting convention of a delimited file.
@@ -131,7 +132,7 @@ impl DelimitedReader {
                 }
                 RowRole::Filler => {}
                 RowRole::Totals => self.warnings.record("the line is a row of totals, and is left out"),
-                RowRole::Footnote => self.warnings.record("the line is a note below the table, and is left out"),
+                RowRole::Note => self.warnings.record("the line is a note or a row of units, and is left out"),
             }
         }
         Ok(None)
@@ -253,7 +254,7 @@ impl TableStart {
     pub(crate) fn find(lines: &mut LineReader, delimiter: &str, quotes: QuoteStyle) -> TableStart {
         let mut head: Vec<String> = Vec::new();
         // A failure is reported when its line is read.
-        while head.len() <= MAX_RECORD_LINES
+        while head.len() <= MAX_HEAD_LINES
             && lines.peeked_bytes(head.len()) <= MAX_HEAD_BYTES
             && let Ok(Some(line)) = lines.peek(head.len())
         {

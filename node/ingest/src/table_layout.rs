@@ -3,7 +3,7 @@
 //! A sheet of a workbook is read as delimited text, so this applies to both.
 
 use crate::columns::{EVENT_FIELDS, ITEM_FIELDS, is_synonym};
-use crate::numbers::{NumberFormat, WrittenNumber};
+use crate::numbers::{NumberFormat, WrittenNumber, parse_currency};
 use crate::table::is_formula_error;
 use crate::time::is_date;
 use docent_types::limits::MAX_NAME_BYTES;
@@ -71,8 +71,8 @@ pub(crate) enum RowRole {
     /// An empty row, or a repetition of the header or of a title, as on each page of a report.
     Filler,
     Totals,
-    /// A line of text below the table, such as the date of the export.
-    Footnote,
+    /// A row of units, or a line of text below the table, such as the date of the export.
+    Note,
 }
 
 /// What one column has held so far.
@@ -123,6 +123,9 @@ impl RowJudge {
         is_last: impl FnOnce() -> Result<bool, E>,
     ) -> Result<RowRole, E> {
         let label = row[first].trim();
+        if first > 0 && row[first..].iter().map(|cell| cell.trim()).all(is_unit) {
+            return Ok(RowRole::Note);
+        }
         if is_total_label(label) {
             let mut others = row[first + 1..].iter().filter(|cell| is_filled(cell)).peekable();
             let has_only_numbers =
@@ -138,7 +141,7 @@ impl RowJudge {
             && self.sums.len() > 1
             && filled_count(row) == 1
         {
-            RowRole::Footnote
+            RowRole::Note
         } else {
             return Ok(RowRole::Record);
         };
@@ -177,6 +180,13 @@ impl RowJudge {
             }
         }
     }
+}
+
+/// Returns true for what may stand in a row of units: `$`, `(kg)`, or nothing.
+fn is_unit(cell: &str) -> bool {
+    let is_bracketed = cell.starts_with(['(', '[']) && cell.ends_with([')', ']']);
+    let is_bracketed_word = is_bracketed && cell.chars().filter(|c| !c.is_alphabetic()).count() == 2;
+    matches!(cell, "" | "-" | "%") || is_bracketed_word || parse_currency(cell).is_some()
 }
 
 fn without_padding(row: &[String]) -> &[String] {

@@ -258,6 +258,7 @@ fn only_what_is_no_record_is_left_out() {
         (format!("{table}\u{feff}{table}"), 6),
         (format!("{table}Yhteensä,,7\n"), 3),
         (format!("{table},,7\n"), 3),
+        (table.replace("value\n", "value\n,-,$\n"), 3),
         (format!("{table}TOTAL (3 rows),all items,7\n"), 3),
         (format!("{table}Total Recall,d,1\n"), 4),
         (format!("{table}Total,,#DIV/0!\n"), 3),

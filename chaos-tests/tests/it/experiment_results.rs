@@ -391,7 +391,8 @@ fn check_sessions_take_part_in_every_list(client: &NodeClient) {
     assert!(anonymous["warnings"].to_string().contains("send user_id or session_id"), "{anonymous}");
 }
 
-/// Twenty visitors log in to accounts without an arm, and twenty to accounts that have one.
+/// Twenty visitors log in to accounts without an arm, and twenty to accounts that have one. Those stay users of
+/// their own arms.
 fn check_merges(client: &NodeClient) {
     let visitors = users("session:s", 40);
     let accounts = users("u", 40);
@@ -400,7 +401,7 @@ fn check_merges(client: &NodeClient) {
     for (visitor, account) in visitors.iter().zip(&accounts) {
         must(client.post(&format!("/v1/users/{account}/merge"), &json!({ "from": visitor })));
     }
-    wait_for_totals(client, "visitors", [40, 40, 0, 0]);
+    wait_for_totals(client, "visitors", [60, 40, 0, 0]);
     for ids in [&accounts, &visitors] {
         for (after, before) in visit(client, ids).iter().zip(&expected) {
             assert_eq!((after.arm(), &after.response["model"]), (before.arm(), &before.response["model"]));

@@ -114,6 +114,12 @@ impl ReturnedLines {
         line_key
     }
 
+    /// Lets lines count as deleted that are older than all returned ones, but too young to be archived. It is not for a
+    /// query that may select only the last days.
+    pub fn cover_recent_lines(&mut self, now_ms: i64) {
+        self.oldest_ms = self.oldest_ms.map(|oldest_ms| oldest_ms.min(now_ms - MIN_ARCHIVE_AGE_MS));
+    }
+
     /// Returns the keys of the stored lines that a complete read lacks, apart from those that seem to be archived.
     pub fn find_deleted(&self, mut stored: Vec<v1::ConnectorLine>, now_ms: i64) -> HashSet<u64> {
         if self.keys.is_empty() {

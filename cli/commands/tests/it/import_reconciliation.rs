@@ -36,6 +36,17 @@ fn deleted_lines_are_found_and_archived_ones_stay() {
 }
 
 #[test]
+fn the_oldest_line_counts_as_deleted_while_it_is_too_young_to_be_archived() {
+    let new_tracker = || LineTracker::new(1, Extent::Whole, InferredAmounts::default());
+    let stored = [50, 98, 99].map(|day| track(&new_tracker(), day));
+    let tracker = new_tracker();
+    track(&tracker, 99);
+    let mut returned = tracker.finish();
+    returned.cover_recent_lines(100 * DAY_MS);
+    assert_eq!(returned.find_deleted(stored.to_vec(), 100 * DAY_MS), [stored[1].key].into());
+}
+
+#[test]
 fn a_large_removal_or_an_incomplete_read_needs_confirmation() {
     let tracker = LineTracker::new(1, Extent::Whole, InferredAmounts::default());
     for day in 1..=1_000 {

@@ -1,6 +1,6 @@
 //! Sums the results of all user shards into a report, and says what it lacks.
 
-mod currencies;
+pub mod currencies;
 
 use currencies::{CountsByCurrency, ReportCurrencies};
 use docent_api::operations::Operation;

@@ -9,30 +9,30 @@ use std::collections::BTreeMap;
 
 /// The counts of one row, by the currency of their sales.
 #[derive(Clone, Default)]
-pub(super) struct CountsByCurrency(BTreeMap<Option<CurrencyCode>, ResultCounts>);
+pub struct CountsByCurrency(BTreeMap<Option<CurrencyCode>, ResultCounts>);
 
 impl CountsByCurrency {
-    pub(super) fn add(&mut self, currency: Option<CurrencyCode>, counts: ResultCounts) {
+    pub fn add(&mut self, currency: Option<CurrencyCode>, counts: ResultCounts) {
         self.0.entry(currency).or_default().accumulate(counts);
     }
 
-    pub(super) fn is_zero(&self) -> bool {
+    pub fn is_zero(&self) -> bool {
         self.0.values().all(|counts| counts.is_zero())
     }
 }
 
 /// The currencies of one report.
-pub(super) struct ReportCurrencies<'a> {
+pub struct ReportCurrencies<'a> {
     schema: &'a Schema,
     /// The currency in which the report sums up.
-    pub(super) main: Option<CurrencyCode>,
+    pub main: Option<CurrencyCode>,
     /// The other currencies with revenue in the period. `None` is among them if it could stand for any of several.
     others: Vec<Option<CurrencyCode>>,
 }
 
 impl<'a> ReportCurrencies<'a> {
     /// Chooses by the sales of the whole shop, so that all rows and scenarios of a period have the same currency.
-    pub(super) fn new(schema: &'a Schema, shop: &CountsByCurrency) -> ReportCurrencies<'a> {
+    pub fn new(schema: &'a Schema, shop: &CountsByCurrency) -> ReportCurrencies<'a> {
         let stated = shop.0.iter().filter(|(currency, counts)| currency.is_some() && counts.purchases != 0);
         let most_used = stated.min_by_key(|(_, counts)| (counts.revenue == 0, Reverse(counts.orders)));
         let main = schema.declared_currency().or(most_used.and_then(|(currency, _)| *currency));
@@ -45,13 +45,13 @@ impl<'a> ReportCurrencies<'a> {
     }
 
     /// Returns the codes of the other currencies that a rate converts, or of those that none does.
-    pub(super) fn other_codes(&self, has_rate: bool) -> Vec<String> {
+    pub fn other_codes(&self, has_rate: bool) -> Vec<String> {
         let codes = self.others.iter().flatten().map(ToString::to_string);
         codes.filter(|code| self.schema.exchange_rates.contains_key(code) == has_rate).collect()
     }
 
     /// Sums a row's counts. The revenue is in the main currency, and lacks what no rate converts.
-    pub(super) fn sum(&self, row: &CountsByCurrency) -> ResultCounts {
+    pub fn sum(&self, row: &CountsByCurrency) -> ResultCounts {
         let mut sum = ResultCounts::default();
         for (&currency, &counts) in &row.0 {
             let mut revenue = counts.revenue;
@@ -65,7 +65,7 @@ impl<'a> ReportCurrencies<'a> {
     }
 
     /// Returns the amounts of a row and of the shop as they were paid, or nothing if there is only one currency.
-    pub(super) fn paid(&self, row: &CountsByCurrency, shop: &CountsByCurrency) -> Vec<CurrencyRevenue> {
+    pub fn paid(&self, row: &CountsByCurrency, shop: &CountsByCurrency) -> Vec<CurrencyRevenue> {
         if self.others.is_empty() {
             return Vec::new();
         }
@@ -81,37 +81,5 @@ impl<'a> ReportCurrencies<'a> {
         let revenue_in = |currency| row.0.get(&currency).map_or(0, |counts| counts.revenue);
         let has_unstated = currency == self.main && !self.others.contains(&None);
         revenue_in(currency).wrapping_add(if has_unstated { revenue_in(None) } else { 0 }) as f64 / REVENUE_SCALE
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the main currency, the revenue in it, and the amounts as they were paid.
-    fn report(schema: &Schema, sales: &[(&str, i64)]) -> (String, f64, Vec<f64>) {
-        let mut shop = CountsByCurrency::default();
-        for (code, amount) in sales {
-            let counts = ResultCounts { orders: 1, purchases: 1, revenue: amount * 1_000, ..ResultCounts::default() };
-            shop.add(CurrencyCode::parse(code), counts);
-        }
-        let currencies = ReportCurrencies::new(schema, &shop);
-        assert_eq!(currencies.sum(&shop).orders, sales.len() as i64);
-        let main = currencies.main.map(|code| code.to_string()).unwrap_or_default();
-        let paid = currencies.paid(&shop, &shop).iter().map(|paid| paid.revenue).collect();
-        (main, currencies.sum(&shop).revenue as f64 / REVENUE_SCALE, paid)
-    }
-
-    #[test]
-    fn currencies_are_added_only_by_a_rate() {
-        let mut schema = Schema::default();
-        assert_eq!(report(&schema, &[("", 5)]), (String::new(), 5.0, vec![]));
-        assert_eq!(report(&schema, &[("", 5), ("EUR", 30)]), ("EUR".into(), 35.0, vec![]));
-        let sales = [("", 5), ("USD", 30), ("USD", 10), ("JPY", 4_800)];
-        assert_eq!(report(&schema, &sales), ("USD".into(), 40.0, vec![40.0, 5.0, 4_800.0]));
-        schema.currency = Some("USD".to_owned());
-        assert_eq!(report(&schema, &sales), ("USD".into(), 45.0, vec![45.0, 4_800.0]));
-        schema.exchange_rates.insert("JPY".to_owned(), 0.00625);
-        assert_eq!(report(&schema, &sales), ("USD".into(), 75.0, vec![45.0, 4_800.0]));
     }
 }

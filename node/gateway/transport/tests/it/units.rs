@@ -2,6 +2,7 @@
 
 mod collector;
 mod conditional_write;
+mod currencies;
 mod event_mappings;
 mod json_body;
 mod origin;

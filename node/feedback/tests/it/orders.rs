@@ -276,6 +276,23 @@ fn a_reinstatement_outlasts_an_old_cancellation() {
 }
 
 #[test]
+fn a_reinstatement_outlasts_the_collectors_cancellation_and_keeps_its_refunds_once() {
+    let reported = |order: Order| Order { is_report: true, import: None, ..order };
+    let mut shop = Shop::default();
+    let mut line = reported(keyed(0, "reported", "tea", 9.0));
+    shop.write(line.clone());
+    shop.write(reported(refund("r1", Some("tea"), 1.0)));
+    shop.write(reported(refund("r2", Some("tea"), 1.0)));
+    line.status = OrderStatus::Cancelled;
+    shop.write(line);
+    shop.write(Order { status: OrderStatus::Cancelled, ..whole(1, &[("tea", 9.0)]) });
+    shop.write(whole(2, &[("tea", 9.0)]));
+    assert_eq!(shop.revenue(), 7.0);
+    shop.write(refund("sum", Some("tea"), 2.0));
+    assert_eq!(shop.revenue(), 7.0);
+}
+
+#[test]
 fn equal_refunds_are_two_and_one_that_two_sources_know_is_one() {
     let mut shop = Shop::default();
     shop.write(refund("early", None, 9.0));

@@ -246,7 +246,8 @@ impl<'a> Revision<'a> {
             self.add(revised, facts);
             self.confirm(self.events.len() - 1, &stored_facts);
         } else {
-            revised.kind.change_order(|line| line.marks.is_replaced = stored_facts.marks.is_replaced && is_repeated);
+            let is_retry = is_repeated && facts.changed_ms <= stored_facts.changed_ms;
+            revised.kind.change_order(|line| line.marks.is_replaced = stored_facts.marks.is_replaced && is_retry);
             self.events[position].after = Some(revised);
             self.confirm(position, &stored_facts);
         }

@@ -110,7 +110,8 @@ impl<'a> Settlement<'a> {
     /// Groups the lines into copies, and those into items. Returns false if that needs the products.
     fn match_lines(&mut self) -> bool {
         let events = self.events;
-        let mut lines = Vec::from_iter((0..events.len()).filter(|&index| events[index].is_line));
+        let is_line = |&index: &usize| events[index].is_line && !self.is_outdated(&events[index]);
+        let mut lines = Vec::from_iter((0..events.len()).filter(is_line));
         lines.sort_by_key(|&index| {
             (events[index].reporter, events[index].item, events[index].store, events[index].time_ms)
         });
@@ -186,7 +187,7 @@ impl<'a> Settlement<'a> {
         }
         let mut loose = Vec::new();
         for (index, refund) in events.iter().enumerate() {
-            if refund.is_line || refund.marks.is_replaced || self.is_reinstated(refund) {
+            if refund.is_line || self.is_outdated(refund) {
                 continue;
             }
             let own = places.get(&(refund.reporter.source, refund.item)).into_iter().flatten().take(MAX_COMPARISONS);
@@ -203,7 +204,10 @@ impl<'a> Settlement<'a> {
     }
 
     /// Returns true for a reported cancellation of a line that the shop's records have had as a sale since.
-    fn is_reinstated(&self, refund: &OrderFacts) -> bool {
+    fn is_outdated(&self, refund: &OrderFacts) -> bool {
+        if refund.marks.is_replaced && !refund.is_purchase {
+            return true;
+        }
         let earliest_ms = refund.changed_ms.unwrap_or(refund.time_ms).saturating_add(MIN_REINSTATEMENT_DELAY_MS);
         let is_later_sale = |line: &OrderFacts| {
             (line.is_purchase && line.reporter.feed.is_some() && line.changed_ms > Some(earliest_ms))
@@ -226,7 +230,7 @@ impl<'a> Settlement<'a> {
 
     /// Returns what a copy has left, if it knows of a refund. It is negative if nothing is kept, not even for free.
     fn balance_after_refunds(&self, copy: &ItemCopy, known_price: f64) -> Option<f64> {
-        let is_reversal = |&line: &usize| !self.events[line].is_purchase && !self.is_reinstated(&self.events[line]);
+        let is_reversal = |&line: &usize| !self.events[line].is_purchase;
         if copy.refunds.is_empty() && !copy.lines.iter().any(is_reversal) {
             return None;
         }
@@ -285,23 +289,32 @@ impl<'a> Settlement<'a> {
                 Standing::CountsAs(bits) => Some(f64::from(f32::from_bits(bits))),
                 _ => self.amount(index),
             };
-            let mut covered: f64 = known.iter().filter_map(|&index| settled(index)).sum();
+            // What the others have refunded of each product, and under `None` of the whole order.
+            let mut covered: BTreeMap<Option<u64>, f64> = BTreeMap::new();
+            for &index in &known {
+                let product = (!events[index].is_line).then(|| Some(self.product_key(index)));
+                for scope in product.into_iter().chain([None]) {
+                    *covered.entry(scope).or_default() += settled(index).unwrap_or(0.0);
+                }
+            }
+            // A typed reading may state the sum of several refunds. Loose events state each one.
+            let has_sums = known.iter().chain(of_source).any(|&index| events[index].marks.feed.is_some());
             for &index in of_source {
                 let amount = self.amount(index);
+                let product = (!events[index].marks.is_for_order).then(|| self.product_key(index));
                 let is_same = |&other: &usize| {
-                    !events[other].is_line
-                        && self.amount(other) == amount
-                        && self.product_key(other) == self.product_key(index)
+                    !events[other].is_line && self.amount(other) == amount && Some(self.product_key(other)) == product
                 };
                 self.standings[index] = match amount {
                     None => Standing::Counts,
-                    Some(amount) if events[index].marks.is_for_order => {
-                        let rest = amount - covered.min(amount);
-                        covered -= amount - rest;
-                        if rest < 2.0 * AMOUNT_TOLERANCE {
-                            Standing::Copy
-                        } else {
-                            Standing::CountsAs((rest as f32).to_bits())
+                    Some(amount) if has_sums || product.is_none() => {
+                        let covered = covered.entry(product).or_default();
+                        let repeated = covered.min(amount);
+                        *covered -= repeated;
+                        match amount - repeated {
+                            _ if repeated == 0.0 => Standing::Counts,
+                            rest if rest < 2.0 * AMOUNT_TOLERANCE => Standing::Copy,
+                            rest => Standing::CountsAs((rest as f32).to_bits()),
                         }
                     }
                     Some(_) => match known.iter().position(is_same) {

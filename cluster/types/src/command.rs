@@ -13,7 +13,8 @@ use crate::id::{EventId, ItemId, UserId};
 use crate::import::{ItemUpdate, UndoProgress, UpdateOptions, UpdateOutcome, UserUpdate};
 use crate::item::{DeletedItem, Item, ItemChange, ItemState};
 use crate::merge::{CopyProgress, ErasureMark, MergeLink, MergeStep};
-use crate::order_owner::OrderHint;
+use crate::order::{Order, OrderOutcome, RestoredOrders};
+use crate::order_owner::{OrderHint, OrderHolder};
 use crate::purge::ReceiptId;
 use crate::recommendation_store::StoredRecommendation;
 use crate::results::{ServedListBatch, UserContribution};
@@ -238,6 +239,14 @@ pub enum UserCommand {
     /// Deletes the named events of these users, like [`UserCommand::DeleteEvents`] for an import that is undone. It
     /// skips users who are being merged or are aliases. Since format 36.
     UndoEvents { events: Vec<(UserId, Vec<EventId>)> },
+    /// Settles readings into their owners' orders, one after the other. It must be idempotent, or a delayed retry could
+    /// bring an old state back. Since format 36.
+    WriteOrders(Vec<Order>),
+    /// Corrects the results that these erased holders have left of their orders. Since format 36.
+    CorrectErasedOrders(Vec<(OrderHolder, Order)>),
+    /// Restores the events of `slots` that an import has replaced or removed. `undone_imports` are the other imports
+    /// that are undone. The events that the import has added must be deleted afterwards. Since format 36.
+    RestoreReplaced { import: u32, undone_imports: Vec<u32>, slots: SlotRange, is_dry_run: bool },
 }
 
 impl UserCommand {
@@ -269,7 +278,7 @@ impl UserCommand {
                 return Some(StorageShare::Browsers);
             }
             UserCommand::PutProfiles { .. } | UserCommand::ImportUsers { .. } | UserCommand::PutVectors { .. } => true,
-            UserCommand::RegisterOrders(_) => true,
+            UserCommand::RegisterOrders(_) | UserCommand::WriteOrders(_) => true,
             UserCommand::ImportUpdates { updates, .. } => {
                 updates.iter().any(|update| !update.user.attributes.is_empty())
             }
@@ -366,6 +375,10 @@ pub enum UserOutcome {
         event_count: u64,
         redirected: Vec<u32>,
     },
+    /// The result of `WriteOrders`, for each reading.
+    Orders(Vec<OrderOutcome>),
+    /// The result of `RestoreReplaced`.
+    Restored(RestoredOrders),
 }
 
 /// A command of an item shard's log.

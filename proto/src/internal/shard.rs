@@ -22,6 +22,7 @@ use docent_types::item::{DeletedItem, ItemState};
 use docent_types::listing::{ListPosition, PageBudget, PrefixPage, ShardPage, TitlePage, TitleRank, UserEventSample};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
 use docent_types::metadata::ReplicaPlacement;
+use docent_types::order::{Order, OrderOutcome, ReplacedEvent};
 use docent_types::order_owner::{HeldOrder, OrderHint, OrderHintPage, OrderKey, OrderRead};
 use docent_types::product::VariantRank;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
@@ -247,6 +248,10 @@ pub enum ShardRequest {
     SampleTrainingOrders { job: u64, epoch: u64, virtual_worker: u16 },
     /// Like `GetUser`, but leaves the number of events at zero. It needs `Feature::UserProfileReads`.
     GetUserProfile { shard: ShardId, user_id: UserId },
+    /// Asks what writing these readings would do. Since format 36.
+    PreviewOrders { shard: ShardId, orders: Vec<Order> },
+    /// Reads what imports have replaced of a frozen visitor's events, as far as it fits a message. Since format 36.
+    ReadReplaced { shard: ShardId, user_id: UserId },
 }
 
 /// A request for one shard's part of a page of a listing.
@@ -572,6 +577,10 @@ pub enum ShardResponse {
         matches: BTreeMap<OrderKey, Vec<OrderHint>>,
         placement_keys: Vec<[u8; 16]>,
     },
+    /// Reply to `PreviewOrders`.
+    OrderOutcomes(Vec<OrderOutcome>),
+    /// Reply to `ReadReplaced`.
+    Replaced(Vec<ReplacedEvent>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

@@ -86,7 +86,7 @@ impl<'a> ExportHandlers<'a> {
             let pages = ShardExporter::new(self.gateway)
                 .export_keyspace(Operation::ExportEvents, Keyspace::Users, kind, read_point)
                 .await?;
-            let mut presenter = EventPresenter::new(self.gateway.id_translator());
+            let mut presenter = EventPresenter::new(self.gateway.id_translator(), self.gateway.current_schema());
             let presented = pages.map(move |page| presenter.present_page(page?));
             let events = presented.map_ok(|pages| futures::stream::iter(pages).map(Ok)).try_flatten();
             Ok(self.for_caller(events.boxed()))

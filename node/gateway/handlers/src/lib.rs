@@ -22,6 +22,8 @@
 //! | `schema`, `scenarios`, `keys` | the schema, stored business rules and API keys |
 //! | `backups` | backup and restore of shards, models and the erasure list |
 //! | `listing`, `schema_writer`, `statistics`, `event_deleter`, `event_mappings`, `purge_status` | shared code |
+//! | `order_reader` | what a user has of one order |
+//! | `local_times` | shared by exports and lists of events: applies the time zone to orders |
 //! | `personal_data` | shared by exports and listings: removes the values that identify people |
 
 pub mod backups;
@@ -36,6 +38,8 @@ pub mod imports;
 pub mod items;
 pub mod keys;
 mod listing;
+mod local_times;
+pub mod order_reader;
 mod personal_data;
 mod purge_status;
 pub mod quality;

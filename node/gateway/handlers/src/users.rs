@@ -9,6 +9,7 @@ mod purges;
 mod vectors;
 
 use crate::listing::{PageReader, USER_LISTING};
+use crate::local_times::apply_time_zone;
 use crate::personal_data::remove_identifiers;
 use docent_api::operations::Operation;
 use docent_api::purges::DeleteUserResponse;
@@ -36,6 +37,7 @@ use docent_types::listing::{Page, PageRequest};
 use docent_types::merge::MergeCounts;
 use docent_types::personal_data::PersonalDataDetector;
 use docent_types::recommendation_store::RecommendationWithEvents;
+use docent_types::schema::Schema;
 use docent_types::schema::check_attributes;
 use docent_types::upgrade::Feature;
 use docent_types::user::{Consent, User, UserChange, UserProfile, validate_blocks};
@@ -194,10 +196,11 @@ impl<'a> UserHandlers<'a> {
             {
                 return present_events_page(
                     &mut ids,
+                    &self.gateway.current_schema(),
                     UserAccess::new(self.gateway).read_events(&account, after, n, deadline).await?,
                 );
             }
-            let (events, next) = present_events_page(&mut ids, (events, next))?;
+            let (events, next) = present_events_page(&mut ids, &self.gateway.current_schema(), (events, next))?;
             Ok((events.into_iter().map(|event| Event { user_id: named_id.clone(), ..event }).collect(), next))
         };
         self.gateway.admit(Operation::ListUserEvents, work)
@@ -391,7 +394,8 @@ impl<'a> UserHandlers<'a> {
     }
 }
 
-fn present_events_page(ids: &mut IdTranslator, (events, next): EventsPage) -> Result<EventsPage> {
+fn present_events_page(ids: &mut IdTranslator, schema: &Schema, (mut events, next): EventsPage) -> Result<EventsPage> {
+    events.iter_mut().for_each(|event| apply_time_zone(&mut event.timestamp_ms, &mut event.kind, schema));
     let next = next.map(|event_id| ids.present_event_id(&event_id)).transpose()?;
     Ok((ids.present_events(events)?, next))
 }

@@ -34,6 +34,8 @@ pub(super) fn describe(request: &ShardRequest) {
         ShardRequest::FindHidingEvent { shard, .. } => record("find_hiding_event", &[*shard]),
         ShardRequest::SearchOrders { shard, .. } => record("search_orders", &[*shard]),
         ShardRequest::ReadOrders { shard, .. } => record("read_orders", &[*shard]),
+        ShardRequest::PreviewOrders { shard, .. } => record("preview_orders", &[*shard]),
+        ShardRequest::ReadReplaced { shard, .. } => record("read_replaced", &[*shard]),
         ShardRequest::ListPurchases(list) => record("list_purchases", &[list.shard]),
         ShardRequest::ListItems(list) => record("list_items", &[list.shard]),
         ShardRequest::ListUsers(list) => record("list_users", &[list.shard]),

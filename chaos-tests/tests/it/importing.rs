@@ -3,7 +3,7 @@
 //!
 //! The rows are invented. The columns and their quirks are as quoted by the datasets' publishers and users.
 
-use crate::support::{eventually, start_cluster};
+use crate::support::{eventually, must, start_cluster};
 use docent_chaos::docs::{code_block, workspace_root};
 use docent_chaos::test_cluster::{self, TestCluster};
 use docent_client::{ClusterClient, GrpcClient};
@@ -519,9 +519,13 @@ fn a_retried_batch_gets_its_first_outcomes_from_another_node_after_a_crash() {
         });
         outcomes.into_inner().unwrap().iter().map(|code| OUTCOME_NAMES[usize::from(*code)]).collect::<Vec<_>>()
     };
+    must(cluster.client(0).post("/v1/users/account/merge", &json!({ "from": "u19" })));
     assert_eq!(send(0, &events[..50], 1), ["accepted"; 50]);
     let expected = [vec!["duplicate"; 50], vec!["accepted"; 150]].concat();
     assert_eq!(send(0, &events, 2), expected);
+    // As after a split, each shard gets other events than in the first attempt.
+    let every_other: Vec<v1::Event> = events.iter().step_by(2).cloned().collect();
+    assert_eq!(send(1, &every_other, 2), Vec::from_iter(expected.iter().step_by(2).copied()));
 
     cluster.nodes[0].kill().unwrap();
     assert_eq!(send(1, &events, 2), expected);

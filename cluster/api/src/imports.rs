@@ -29,7 +29,7 @@ pub struct Import {
 
 impl From<import::ImportEntry> for Import {
     fn from(import: import::ImportEntry) -> Import {
-        let import::ImportEntry { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms } =
+        let import::ImportEntry { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms, .. } =
             import;
         Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms }
     }
@@ -63,7 +63,7 @@ pub struct UndoImportProgress {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
     pub counts: UndoCounts,
-    /// In the last step, what may be left to do, such as repeating a later import of the same events.
+    /// In the last step, what becomes of the import's changes to the schema, and what stays of its events.
     pub notes: Vec<String>,
 }
 
@@ -72,6 +72,12 @@ pub struct UndoImportProgress {
 pub struct UndoCounts {
     /// Events that the import had added.
     pub deleted_events: u64,
+    /// Events that the import had replaced or removed, and that are as before again.
+    pub restored_events: u64,
+    /// The orders of those events.
+    pub restored_orders: u64,
+    /// Events of the import that stay, because another import has them too.
+    pub kept_events: u64,
     /// Items that the import had created.
     pub deleted_items: u64,
     /// Items that have their values from before the import again.

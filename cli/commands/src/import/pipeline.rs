@@ -2,7 +2,8 @@
 //! retried. Retries are safe because records keep their ids.
 
 use crate::error::{CliError, Result, is_transient};
-use crate::import::batch_reader::{self, BatchQueue, MAX_INITIAL_REJECTIONS, SourceBatch};
+pub(crate) use crate::import::batch_reader::MAX_INITIAL_REJECTIONS;
+use crate::import::batch_reader::{self, BatchQueue, SourceBatch};
 use crate::import::event_sorter::SortLimits;
 use crate::import::packed_event::PackedEvent;
 use crate::import::report::{ImportReport, SourceSummary};
@@ -178,7 +179,7 @@ async fn run_boxed<S: ImportRecord, T: ImportRecord>(
     Ok(())
 }
 
-fn check_not_all_rejected(source_name: &str, counts: &ImportCounts) -> Result<()> {
+pub(crate) fn check_not_all_rejected(source_name: &str, counts: &ImportCounts) -> Result<()> {
     if counts.rejected < MAX_INITIAL_REJECTIONS || counts.rejected != counts.total() {
         return Ok(());
     }
@@ -242,10 +243,11 @@ pub async fn send_with_retries<T, D: BatchSender<T>>(
             // Two parts may have the same ids, and must not be taken for each other's retries.
             attempt = SendAttempt::first(attempt.node);
         }
+        attempt.may_be_applied = history.may_be_applied;
         let (outcomes, are_duplicates_own) = match sender.send_batch(attempt, &records[..sent_count]).await {
             Ok(BatchResult { outcomes, warnings, remembering_shards }) => {
                 completed.warnings.extend(warnings);
-                history.record_response(remembering_shards);
+                history.has_forgotten_outcomes |= remembering_shards == 0;
                 (outcomes, history.may_cause_duplicates())
             }
             Err(error) if is_transient(&error) && last_progress.elapsed() < retry_timeout => {
@@ -298,25 +300,19 @@ pub async fn send_with_retries<T, D: BatchSender<T>>(
 
 /// What is known about the attempts to send one batch.
 ///
-/// A shard answers a retry with the outcomes of the attempt that it applied, if the retry brings it the same events
-/// under the same batch key. Otherwise a duplicate may be the import's own write, and counts as accepted.
+/// A shard recognizes the events that an earlier attempt has stored under the same batch key. Without that, a duplicate
+/// may be the import's own write, and counts as accepted.
 #[derive(Default)]
 struct AttemptHistory {
     /// Whether an attempt had an unknown outcome.
     may_be_applied: bool,
     /// Whether the batch has been sent in smaller parts.
     was_divided: bool,
-    /// Whether a response has shown that outcomes are not remembered, or that a shard was split between attempts.
+    /// Whether a response has shown that outcomes are not remembered.
     has_forgotten_outcomes: bool,
-    remembering_shards: Option<u32>,
 }
 
 impl AttemptHistory {
-    fn record_response(&mut self, remembering_shards: u32) {
-        let earlier = *self.remembering_shards.get_or_insert(remembering_shards);
-        self.has_forgotten_outcomes |= remembering_shards == 0 || remembering_shards != earlier;
-    }
-
     fn may_cause_duplicates(&self) -> bool {
         self.may_be_applied && (self.was_divided || self.has_forgotten_outcomes)
     }
@@ -327,7 +323,7 @@ fn limit_after_failure(max_records: usize, duration: Duration) -> usize {
     if duration < SLOW_FAILURE { max_records } else { (max_records / 2).max(MIN_ATTEMPT_RECORDS) }
 }
 
-fn with_resume_hint(error: CliError) -> CliError {
+pub(crate) fn with_resume_hint(error: CliError) -> CliError {
     let hint = error.hint.clone().unwrap_or_else(|| "check `docent status`".to_owned());
     error.with_hint(format!("{hint}; then run the same import again: nothing is added twice"))
 }

@@ -65,7 +65,7 @@ fn what_large_shops_bring_is_accepted(client: &NodeClient) {
     must(client.put("/v1/items/part", &json!({ "description": "word ".repeat(20_000), "attributes": attributes })));
     must(client.patch("/v1/items/part", &json!({ "attributes": { "price": 9 } })));
     let event = json!({ "event_id": "e".repeat(200), "user_id": "mechanic", "item_id": "part" });
-    assert_eq!(must(client.post("/v1/events", &json!({ "events": [event] })))["accepted"], 1);
+    assert_eq!(must(client.post("/v1/events", &json!({ "events": [event] })))["results"][0]["outcome"], "accepted");
 
     let ids: Vec<String> = (0..1_000).map(|at| format!("'gid://shopify/ProductVariant/4000000000{at:04}'")).collect();
     let filter = format!("id in [{}, 'part'] and fits == 'Make Model 1999 2.0 TDI'", ids.join(", "));

@@ -105,6 +105,7 @@ fn items_are_updated_in_order_lists_give_several_events_and_rejections_go_to_the
     // This is too large for the producer of dead letters, although the connector has kept it.
     kafka.send("books", 0, vec![b'x'; 1_020_000]);
     kafka.send("films", 0, r#"{"sku": "solaris", "name": "Solaris"}"#);
+    kafka.send_record(BaseRecord::to("films").partition(0).key(b"solaris".as_slice()));
     kafka.send("customers", 0, r#"{"user_id": "ada", "country": "GB"}"#);
     // This has more events than a batch, two of which are equal, and an element without an item.
     kafka.send("orders", 0, r#"{"user": "ben", "lines": [{"sku": "a"}, {"sku": "a"}, {}, {"sku": "b"}]}"#);
@@ -115,11 +116,12 @@ fn items_are_updated_in_order_lists_give_several_events_and_rejections_go_to_the
     let users = spawn("customers --kind users --until-end");
     let orders = spawn("orders --map item_id=lines.sku --type purchase --until-end --batch 2");
     assert_counts(&orders.wait().summary, &[("records", 1), ("accepted", 3), ("dead_letters", 1)]);
-    assert_counts(&items.wait().summary, &[("accepted", 42), ("dead_letters", 2)]);
+    assert_counts(&items.wait().summary, &[("accepted", 43), ("dead_letters", 2)]);
     assert_counts(&users.wait().summary, &[("accepted", 1)]);
     let dune = must(client.get("/v1/items/dune"));
     assert!(dune["title"] == "Dune" && dune["attributes"]["stock"].to_string().contains("40"), "{dune}");
-    assert_eq!(must(client.get("/v1/items/solaris"))["title"], "Solaris");
+    let solaris = must(client.get("/v1/items/solaris"));
+    assert!(solaris["title"] == "Solaris" && !solaris["expires_at"].is_null(), "the tombstone hides {solaris}");
     assert_eq!(must(client.get("/v1/users/ada"))["attributes"]["country"], "GB");
 
     let letters = kafka.read("dead", 2);

@@ -22,7 +22,7 @@ fn inspect(name: &str, content: &[u8], options: Value) -> Result<InspectedUpload
         UploadedFile { name: name.to_owned(), size_bytes: content.len() as u64, modified_ms: timestamp_ms.unwrap() };
     let options: UploadOptions = serde_json::from_value(options).unwrap();
     let head = content[..content.len().min(MAX_CHUNK_BYTES)].to_vec();
-    inspect_upload(file, options, head.into(), &Schema::default(), now_ms)
+    inspect_upload(file, options, head.into(), &Schema::default(), Default::default(), now_ms)
 }
 
 fn preview(name: &str, content: &str, options: Value) -> ImportPreview {
@@ -30,7 +30,7 @@ fn preview(name: &str, content: &str, options: Value) -> ImportPreview {
 }
 
 /// Uploads `content` in chunks of `chunk_bytes`, or a multiple of that where a chunk holds no whole row.
-fn upload(content: &[u8], options: Value, chunk_bytes: usize, warnings: &ImportWarnings) -> Result<Vec<UploadRows>> {
+pub(crate) fn upload(content: &[u8], options: Value, chunk_bytes: usize, warnings: &ImportWarnings) -> Result<Vec<UploadRows>> {
     let mut reader = inspect("file", content, options)?.reader.unwrap();
     let mut chunks = Vec::new();
     let mut length = chunk_bytes;
@@ -44,7 +44,7 @@ fn upload(content: &[u8], options: Value, chunk_bytes: usize, warnings: &ImportW
     Ok(chunks)
 }
 
-fn join_events(chunks: Vec<UploadRows>) -> Vec<SourceRow<Event>> {
+pub(crate) fn join_events(chunks: Vec<UploadRows>) -> Vec<SourceRow<Event>> {
     let mut joined = Vec::new();
     for chunk in chunks {
         let UploadRows::Events(rows) = chunk else { panic!("{chunk:?} has no events") };
@@ -54,7 +54,7 @@ fn join_events(chunks: Vec<UploadRows>) -> Vec<SourceRow<Event>> {
 }
 
 /// Encodes a text as UTF-8 without or with a byte order mark, or as UTF-16 in either byte order.
-fn encode(text: &str, variant: u8) -> Vec<u8> {
+pub(crate) fn encode(text: &str, variant: u8) -> Vec<u8> {
     let marked = format!("\u{feff}{text}");
     match variant {
         0 => text.as_bytes().to_vec(),
@@ -299,4 +299,30 @@ fn names_are_left_out_of_an_upload_up_to_its_last_short_chunk() {
         }
     }
     assert!(warnings.counts().iter().any(|(warning, lines)| warning.starts_with("x is left out") && *lines == 41));
+}
+
+#[test]
+fn each_file_of_an_archive_is_a_part_that_must_be_chosen() {
+    let mut writer = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
+    for (name, content) in [("a.png", &b"\x89PNG\0\xff"[..]), ("views.csv", b"user_id,item_id\nann,a\nbob,b\n")] {
+        writer.start_file(name, zip::write::SimpleFileOptions::default()).unwrap();
+        std::io::Write::write_all(&mut writer, content).unwrap();
+    }
+    let archive = writer.finish().unwrap().into_inner();
+    let inspected = inspect("shop.zip", &archive, json!({})).unwrap();
+    assert_eq!(inspected.preview.parts, ["a.png", "views.csv"]);
+    assert!(inspected.reader.is_none() && inspected.preview.problem.unwrap().contains("choose one"));
+    assert!(inspect("shop.zip", &archive, json!({ "part": "b.csv" })).is_err());
+
+    let chunks = upload(&archive, json!({ "part": "views.csv" }), archive.len(), &ImportWarnings::default()).unwrap();
+    let users: Vec<String> = join_events(chunks).into_iter().map(|row| row.record.unwrap().user_id).collect();
+    assert_eq!(users, ["ann", "bob"]);
+}
+
+#[test]
+fn empty_rows_may_fill_a_whole_chunk() {
+    let empty_row = format!("{}\n", ",".repeat(1_000));
+    let content = format!("user,item\nann,lamp\n{}bob,mug\n", empty_row.repeat(MAX_CHUNK_BYTES / 1_000));
+    let rows = join_events(upload(content.as_bytes(), json!({}), MAX_CHUNK_BYTES, &ImportWarnings::default()).unwrap());
+    assert_eq!(rows.iter().map(|row| row.line).collect::<Vec<_>>(), [2, MAX_CHUNK_BYTES as u64 / 1_000 + 3]);
 }

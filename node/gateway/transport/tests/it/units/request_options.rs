@@ -123,12 +123,14 @@ fn every_option_rejects_a_value_that_is_not_allowed() {
             AllowedValues::TimeWindow => json!("3661d"),
             AllowedValues::Integer { max, .. } => json!(u64::from(max) + 1),
             AllowedValues::Number { max, .. } => json!(max + 1.0),
-            AllowedValues::AttributeName | AllowedValues::StoreCode | AllowedValues::FilterExpression => {
-                json!("x".repeat(200_000))
-            }
+            AllowedValues::AttributeName | AllowedValues::StoreCode => json!("x".repeat(5_000)),
+            AllowedValues::FilterExpression => json!("x".repeat(docent_types::rules::MAX_FILTER_BYTES + 1)),
         };
-        let query = format!("{}={}", option.name, value.to_string().trim_matches('"'));
-        assert_eq!(parse_query(&query, user()).unwrap_err().field.as_deref(), Some(option.name));
+        // No URL can hold an expression that is too long.
+        if !matches!(option.allowed, AllowedValues::FilterExpression) {
+            let query = format!("{}={}", option.name, value.to_string().trim_matches('"'));
+            assert_eq!(parse_query(&query, user()).unwrap_err().field.as_deref(), Some(option.name));
+        }
 
         let json = json!({ "user_id": "ann", option.name: value }).to_string();
         let request = body::parse(json.as_bytes()).and_then(to_recommend_request);

@@ -422,7 +422,10 @@ impl DatabaseConnector<'_> {
         if !self.store(QueryKind::Events, events, Some(&tracker), progress).await {
             return Ok(None);
         }
-        let returned = tracker.finish();
+        let mut returned = tracker.finish();
+        if self.reader.has_incremental_events() {
+            returned.cover_recent_lines(source.now_ms);
+        }
         self.inferred_amounts.clone_from(&returned.inferred_amounts);
         self.report_questions(&returned, since_ms.is_none(), progress);
         if has_local_times {

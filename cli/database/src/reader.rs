@@ -75,6 +75,11 @@ impl DatabaseReader {
         stable_hash(&format!("{} {query}", self.address))
     }
 
+    /// Returns true if the query of events uses `:since`, and so needs no period of its own.
+    pub(crate) fn has_incremental_events(&self) -> bool {
+        self.events.as_ref().is_some_and(SqlQuery::has_since)
+    }
+
     /// Returns true if the query of users may select their consent.
     pub(crate) fn may_read_consent(&self) -> bool {
         self.users

@@ -7,9 +7,10 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `sample` | reading the first rows, and finding columns in them |
-//! | `names` | the column names that only detection knows |
 //! | `content` | telling events, orders, items, stock and users apart |
 //! | `plan` | choosing the column of each field |
+//! | `items` | planning the import of items and users |
+//! | `order_columns` | choosing the columns of order lines |
 //! | [`queries`] | proposing SQL for tables that share keys |
 //! | `dates` | finding the format of dates |
 //! | `category_lists` | finding the separator of categories |
@@ -21,7 +22,8 @@ mod category_lists;
 mod content;
 mod dates;
 mod doubts;
-pub(crate) mod names;
+mod items;
+mod order_columns;
 mod plan;
 pub mod queries;
 mod sample;
@@ -30,6 +32,7 @@ mod stores;
 mod tests;
 mod verdicts;
 
+pub(crate) use crate::names;
 pub(crate) use category_lists::CategorySplitter;
 pub use docent_api::uploads::FileContent;
 pub use plan::ReadingPlan;

@@ -36,7 +36,7 @@ impl IngestError {
     }
 
     /// Reports that a source failed in the middle of reading. `name` is its name in messages.
-    pub(crate) fn read_failed(name: &str, error: &std::io::Error) -> IngestError {
+    pub fn read_failed(name: &str, error: &std::io::Error) -> IngestError {
         IngestError::unreadable(format!("cannot read {name}: {error}"))
     }
 

@@ -40,8 +40,10 @@ use crate::batch::RecordOutcome;
 use crate::columns::{EVENT_FIELDS, FieldSynonyms, ITEM_FIELDS};
 use crate::row::ImportRecord;
 use docent_api::imports::ImportCounts;
+use docent_proto::convert::order::status_name;
 use docent_proto::v1;
 use docent_types::limits::MAX_BATCH_SIZE;
+use docent_types::order::OrderStatus;
 use std::collections::BTreeMap;
 
 /// The fields of an order line. They have no synonyms, because [`crate::detection`] chooses all their columns.
@@ -132,6 +134,9 @@ pub fn count_order(order: &v1::Order, result: v1::OrderResult, counts: &mut Impo
         _ => counts.not_collected += left_out,
     }
     counts.accepted += u64::from(result.accepted_lines);
-    counts.duplicate += u64::from(result.duplicate_lines);
+    // An unpaid line that was never stored repeats nothing.
+    let removed = status_name(OrderStatus::Removed);
+    let kept_count = order.lines.iter().filter(|line| line.status != removed).count() + order.refunds.len();
+    counts.duplicate += u64::from(result.duplicate_lines).min(kept_count as u64);
     outcome
 }

@@ -22,7 +22,8 @@ pub struct PersonalDataFilter {
 }
 
 impl PersonalDataFilter {
-    pub(crate) fn new(declared: AttributeTypes, warnings: ImportWarnings) -> PersonalDataFilter {
+    /// Creates a filter that admits the fields in `declared`.
+    pub fn new(declared: AttributeTypes, warnings: ImportWarnings) -> PersonalDataFilter {
         let detector = PersonalDataDetector::for_import();
         PersonalDataFilter { detector, declared, known: IdentifyingFields::new(), warnings }
     }

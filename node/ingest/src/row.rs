@@ -2,10 +2,11 @@
 
 use crate::error::IngestError;
 use crate::messages::truncate_message;
+use crate::table::is_formula_error;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1;
 use docent_types::import::MAX_REMOVED_FIELDS;
-use docent_types::legacy::reserved_keys::REVISION_KEY;
+use docent_types::legacy::reserved_keys::{REMOVED_KEY, REVISION_KEY};
 use docent_types::limits::{MAX_ID_BYTES, MAX_NAME_BYTES};
 use docent_types::personal_data::{PersonalFieldKind, PersonalFields};
 use docent_types::pseudonym::has_pseudonym_form;
@@ -105,7 +106,7 @@ impl ImportRecord for v1::Event {
     }
 
     fn is_removal(&self) -> bool {
-        crate::orders::is_removal(self)
+        self.context.contains_key(REMOVED_KEY)
     }
 
     fn personal_fields(&mut self) -> Option<PersonalFields<'_>> {
@@ -438,8 +439,30 @@ pub(crate) fn warn_if_float_id(field: &str, id: &str, warnings: &ImportWarnings)
     }
 }
 
+/// Rejects an id that a spreadsheet has rounded, or in whose place it has put an error.
+pub fn check_id(field: &str, id: &str) -> Result<(), RejectReason> {
+    let problem = if is_rounded_id(id) {
+        "is a long id that a spreadsheet has rounded and written with an exponent"
+    } else if is_formula_error(id) {
+        "is the error of a spreadsheet's formula"
+    } else {
+        return Ok(());
+    };
+    Err(RejectReason::for_field(field, format!("{id:?} {problem}")))
+}
+
+/// Returns true for an id such as `4.00638E+12`, which is what a spreadsheet leaves of a barcode.
+pub fn is_rounded_id(id: &str) -> bool {
+    let [mantissa @ .., b'E', b'+', b'0'..=b'9', b'0'..=b'9'] = id.as_bytes() else { return false };
+    let ([b'1'..=b'9', b'.' | b',', decimals @ ..] | [b'1'..=b'9', decimals @ ..]) = mantissa else { return false };
+    decimals.iter().all(u8::is_ascii_digit)
+}
+
 /// Validates an event as the cluster will, so that errors can name their line. `now_ms` bounds future timestamps.
 pub fn check_event(event: &v1::Event, now_ms: i64) -> Result<(), RejectReason> {
+    for (field, id) in [("user_id", &event.user_id), ("item_id", &event.item_id), ("event_id", &event.event_id)] {
+        check_id(field, id)?;
+    }
     UserId::validate(&event.user_id)?;
     ItemId::validate(&event.item_id)?;
     EventId::validate(&event.event_id)?;
@@ -468,6 +491,7 @@ fn id_too_long(field: &str, id: &str) -> RejectReason {
 
 /// Checks an item as the cluster will.
 pub fn check_item(item: &v1::Item) -> Result<(), RejectReason> {
+    check_id("item_id", &item.item_id)?;
     let item = item::Item {
         item_id: ItemId::new(&item.item_id)?,
         title: non_empty(&item.title),
@@ -487,5 +511,6 @@ fn non_empty(text: &str) -> Option<String> {
 
 /// Checks a user as the cluster will.
 pub fn check_user(user: &v1::User) -> Result<(), RejectReason> {
+    check_id("user_id", &user.user_id)?;
     Ok(user::User::try_from(user.clone())?.validate()?)
 }

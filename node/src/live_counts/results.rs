@@ -263,6 +263,7 @@ impl ResultsBaseline {
         let has_other_types = old_schema.revision != rules.schema.revision
             && (old_schema.types != rules.schema.types
                 || old_schema.checkout_is_sale != rules.schema.checkout_is_sale
+                || old_schema.time_zone() != rules.schema.time_zone()
                 || old_schema.purchase_types() != rules.schema.purchase_types());
         has_other_types
             || self.rules.directory.is_some() != rules.directory.is_some()

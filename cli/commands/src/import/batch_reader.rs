@@ -13,7 +13,7 @@ use std::io;
 use tokio::sync::mpsc;
 
 /// If this many lines are rejected before any is accepted, the format is probably wrong and the import stops.
-pub(super) const MAX_INITIAL_REJECTIONS: u64 = 1_000;
+pub(crate) const MAX_INITIAL_REJECTIONS: u64 = 1_000;
 /// While events are only being sorted, an empty batch reports the progress after this many.
 const PROGRESS_EVENTS: u64 = 20_000;
 /// Storing an event takes about this many times as long as reading it.

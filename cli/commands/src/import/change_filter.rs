@@ -6,6 +6,7 @@
 use crate::import::sender::{BatchSender, SendAttempt};
 use docent_ingest::batch::{BatchResult, RecordOutcome};
 use docent_ingest::row::EntityUpdate;
+use docent_proto::convert::order::UNKNOWN_TIME;
 use docent_proto::v1;
 use docent_shard::left_catalog_expiry_ms;
 use docent_types::Error;
@@ -63,6 +64,19 @@ impl ComparableRecord for v1::Event {
         RecordFingerprint {
             key: hasher.hash_one(("event", &self.user_id, &self.event_id)),
             content: hasher.hash_one((texts, numbers)),
+        }
+    }
+}
+
+impl ComparableRecord for v1::Order {
+    fn fingerprint(&self, hasher: &RandomState) -> RecordFingerprint {
+        let first_id = self.lines.first().map(|line| &line.event_id).or(self.refunds.first().map(|refund| &refund.event_id));
+        // An order without a time gets that of each poll.
+        let stated_ms = self.time_ms.filter(|_| self.time_kind != UNKNOWN_TIME);
+        let header = (&self.user_id, &self.visitor_id, &self.currency, &self.time_kind, stated_ms);
+        RecordFingerprint {
+            key: hasher.hash_one(("order", &self.order_id, &self.store, first_id)),
+            content: hasher.hash_one((header, format!("{:?} {:?}", self.lines, self.refunds))),
         }
     }
 }

@@ -51,6 +51,11 @@ impl ImportCommandLine {
         join(&self.words, &flags.join(" "))
     }
 
+    /// Returns the command with further flags, which are quoted already.
+    pub fn with_flags(&self, flags: &str) -> String {
+        join(&self.words, flags)
+    }
+
     /// Returns the error with which the import stops at the file `name`. Each command has a line of its own.
     pub fn stop(&self, name: &str, doubt: &DoubtfulReading) -> CliError {
         let mut hint = "nothing of this file was stored".to_owned();

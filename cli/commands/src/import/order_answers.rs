@@ -1,7 +1,8 @@
 //! Asks the questions of an import of orders, and has the collection remember the answers.
 
-use crate::error::{CliError, Result};
+use crate::error::{CliError, Result, is_transient};
 use crate::import::command_line::ImportCommandLine;
+use crate::import::pipeline::{PipelineOptions, with_resume_hint};
 use crate::import::sender::ImportTarget;
 use crate::output::single_line;
 use docent_api::uploads::{OrderQuestion, OrderQuestionKind};
@@ -12,6 +13,8 @@ use docent_types::schema::Schema;
 use docent_types::schema::orders::{AmountMeaning, OrderSettings, StatusMeaning, find_time_zone};
 use std::fmt::Display;
 use std::str::FromStr;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Answers about orders, which the collection remembers.
 #[derive(Debug, clap::Args)]
@@ -60,16 +63,22 @@ pub async fn fetch_settings(
     Ok((schema, settings))
 }
 
-/// Returns the name of the zone that the command or the collection has.
-pub async fn fetch_time_zone(target: &ImportTarget<'_>) -> Result<Option<String>> {
-    if let Some(name) = target.answers.and_then(|answers| answers.time_zone.clone()) {
-        return Ok(Some(name));
-    }
-    match fetch_settings(target.cluster, None).await {
-        Ok((_, settings)) => Ok(settings.time_zone),
-        // A dry run works without a cluster.
-        Err(_) if target.is_dry_run => Ok(None),
-        Err(failure) => Err(failure),
+/// Like [`fetch_settings`] for an import, which waits for the cluster as it does with a batch. A dry run works without
+/// a cluster, and then gets no schema.
+pub async fn fetch_for_import(
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+) -> Result<(Option<Schema>, OrderSettings)> {
+    let started = Instant::now();
+    loop {
+        match fetch_settings(target.cluster, target.answers).await {
+            Ok((schema, settings)) => return Ok((Some(schema), settings)),
+            Err(_) if target.is_dry_run => return Ok((None, target.answers.cloned().unwrap_or_default())),
+            Err(failure) if is_transient(&failure.error) && started.elapsed() < options.retry_timeout => {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            Err(failure) => return Err(with_resume_hint(failure)),
+        }
     }
 }
 

@@ -67,6 +67,8 @@ pub struct ImportReport {
     import_number: Option<u32>,
     /// Whether a dry run has read items, which a real import would have added to the catalog by now.
     pub(crate) has_unsent_items: bool,
+    /// Whether any source had orders.
+    pub(crate) has_orders: bool,
     /// The user's command, if a doubtful reading is to stop the import.
     pub(crate) command_line: Option<ImportCommandLine>,
 }
@@ -94,6 +96,7 @@ impl ImportReport {
             is_undo: false,
             import_number: None,
             has_unsent_items: false,
+            has_orders: false,
             command_line: None,
         })
     }
@@ -182,6 +185,14 @@ impl ImportReport {
     /// Adds the summary of a finished source.
     pub fn add_source(&mut self, source: SourceSummary) {
         self.sources.push(source);
+    }
+
+    /// Makes the latest summary, whose records were orders, count lines as all others do.
+    pub fn count_lines_of_orders(&mut self, lines: ImportCounts, unread_count: u64) {
+        self.has_orders = true;
+        if let Some(source) = self.sources.last_mut() {
+            source.counts = ImportCounts { rejected: source.counts.rejected + unread_count, ..lines };
+        }
     }
 
     /// Sums the counts of all sources of events and items so far. Users and merges cannot be undone.

@@ -10,6 +10,7 @@ use docent_ingest::row::{EntityUpdate, RejectReason, list_store_items};
 use docent_ingest::type_mapping::TypeRule;
 use docent_proto::event_columns::{EventColumnsWriter, OUTCOME_NAMES};
 use docent_proto::v1;
+use docent_types::schema::orders::OrderSettings;
 use docent_types::{Error, ErrorKind};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -24,12 +25,14 @@ pub struct SendAttempt {
     pub node: usize,
     /// The number by which shards recognize the retries of a batch of events. It is never 0.
     pub batch_key: u64,
+    /// Whether an earlier attempt had an unknown outcome.
+    pub may_be_applied: bool,
 }
 
 impl SendAttempt {
     /// Starts a new batch, with a random key.
     pub fn first(node: usize) -> SendAttempt {
-        SendAttempt { node, batch_key: RandomState::new().hash_one(node).max(1) }
+        SendAttempt { node, batch_key: RandomState::new().hash_one(node).max(1), may_be_applied: false }
     }
 }
 
@@ -64,6 +67,8 @@ pub struct ImportTarget<'a> {
     pub changes: Option<&'a ChangeFilter>,
     /// Set for a connector's poll, whose lines get its mark.
     pub lines: Option<&'a LineTracker>,
+    /// What the command says about orders, which takes the place of what the collection remembers.
+    pub answers: Option<&'a OrderSettings>,
 }
 
 /// The maximum number of users whose events are deleted concurrently.
@@ -84,6 +89,7 @@ impl<'a> ImportTarget<'a> {
             type_rules: &[],
             changes: None,
             lines: None,
+            answers: None,
         }
     }
 

@@ -7,10 +7,11 @@ use crate::columns::{EVENT_FIELDS, ITEM_FIELDS, PROPERTY_FIELDS};
 use crate::error::{IngestError, Result};
 use crate::json::JsonObject;
 use crate::messages::shorten_quote;
-use crate::orders::{OrderStatus, is_order_field, maps_orders};
+use crate::orders::{is_order_field, is_reversal, maps_orders, usual_meaning};
 use crate::{feeds, ga4};
 use docent_api::uploads::{FileContent, UploadFormat};
 use docent_types::schema::Schema;
+use docent_types::schema::orders::StatusMeaning;
 use serde_json::Value;
 use std::collections::HashSet;
 
@@ -77,7 +78,7 @@ impl TableSample {
         }
         // Stock may have a row for each store, but rows that repeat an item at different times may also be sales.
         let is_stock =
-            (!has_title && self.has_named(names::STOCK)) || self.plan_items().column_of(STORE_FIELD).is_some();
+            (!has_title && !self.stock_columns().is_empty()) || self.plan_items().column_of(STORE_FIELD).is_some();
         if (has_time || !is_stock) && self.given.column_of("item_id").is_none() {
             self.check_distinct(&[item_columns, plain_id].concat(), FileContent::Items)?;
         }
@@ -180,7 +181,8 @@ impl TableSample {
         let known_types = Schema::default().types;
         self.synonyms_of(&EVENT_FIELDS, "type").into_iter().any(|column| {
             let mut known_values = self.values(column).filter(|value| known_types.contains_key(*value));
-            self.simple_names[column] != "type" || known_values.any(|value| !OrderStatus::parse(value).is_taken_back())
+            let has_statuses = self.values(column).any(|value| usual_meaning(value) == Some(StatusMeaning::Sale));
+            (self.simple_names[column] != "type" && !has_statuses) || known_values.any(|value| !is_reversal(value))
         })
     }
 }

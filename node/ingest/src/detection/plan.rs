@@ -3,31 +3,27 @@
 use super::category_lists::CategorySplitter;
 use super::names;
 use super::sample::TableSample;
-use super::stores::STORE_FIELD;
-use crate::cells::parse_flag;
-use crate::columns::{ATTRIBUTE_PREFIX, EVENT_FIELDS, FieldSynonyms, ITEM_FIELDS, USER_FIELDS};
+use crate::catalog::Meaning;
+use crate::columns::{ATTRIBUTE_PREFIX, EVENT_FIELDS, FieldSynonyms};
 use crate::convert::is_flag_word;
 use crate::csv::CsvDialect;
 use crate::entities::EntityReadOptions;
 use crate::events::EventDefaults;
 use crate::file::{InputFile, PartitionColumn};
-use crate::item_fields::CONTENT_FIELDS;
 use crate::item_lists::IMPRESSIONS_FIELD;
 use crate::multi_item::MultiItemFormat;
-use crate::orders::{OrderStatus, is_order_field};
+use crate::orders::is_order_field;
 use crate::plausibility::{AlternativeIds, CatalogProbe, DoubtfulReading};
 use crate::reversals::TypeColumn;
 use crate::sql_names::{quote_name, table_name};
 use docent_api::uploads::UploadFormat;
-use docent_types::store_row::STORE_CODE;
+use docent_types::codec::FieldSince36;
+use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
 
 /// An id column gives way to a flawless one if it serves fewer than this percentage of the sampled rows. A few bad
 /// rows must not change which ids a nightly import uses.
 const MIN_USABLE_ID_PERCENT: usize = 90;
-/// A column with more different values than this is not the status of orders.
-const MAX_STATUS_VALUES: usize = 12;
 
 /// How a file is read: the user's map, completed by what its sample shows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -36,12 +32,19 @@ pub struct ReadingPlan {
     pub map: Vec<(String, String)>,
     /// The names and values of the columns that are added to every row.
     pub(crate) constants: Vec<(String, String)>,
+    /// The formats of dates in an upload that an older release has begun.
     pub(crate) time_formats: Vec<String>,
     /// The names of all columns, if the rows are order lines.
     pub(crate) order_columns: Option<Vec<String>>,
     pub(crate) category_splitter: Option<CategorySplitter>,
     /// The type of events that have none, unless the user gives one.
     pub(crate) event_type: Option<String>,
+    /// The columns of a catalog whose values show another meaning than their names suggest.
+    #[serde(with = "FieldSince36::<7>")]
+    pub(crate) meanings: BTreeMap<String, Meaning>,
+    /// The unmapped columns of order lines that have nothing but numbers in the sample.
+    #[serde(with = "FieldSince36::<10>")]
+    pub numeric_columns: Vec<String>,
     /// Why the plan probably misreads the file.
     #[serde(skip)]
     pub doubt: Option<DoubtfulReading>,
@@ -74,7 +77,7 @@ impl ReadingPlan {
         plan
     }
 
-    /// Returns true if the file is to be read by [`crate::orders::OrderLineSource`].
+    /// Returns true if the file is to be read by [`crate::orders::OrderRowSource`].
     pub fn has_orders(&self) -> bool {
         self.order_columns.is_some()
     }
@@ -110,7 +113,7 @@ impl ReadingPlan {
         EntityReadOptions { dialect: self.dialect(&given.dialect), ..given.clone() }
     }
 
-    /// Adds the detected type and formats of dates to the defaults.
+    /// Adds the detected type to the defaults.
     pub fn event_defaults(&self, mut given: EventDefaults) -> EventDefaults {
         given.timestamp_parser.formats.extend(self.time_formats.iter().cloned());
         if given.event_type.is_empty() {
@@ -137,6 +140,7 @@ impl TableSample {
                 plan.order_columns = Some(self.names.clone());
                 self.choose_time(&mut plan, defaults);
                 self.choose(&mut plan, "updated_at", self.named(names::UPDATED));
+                self.choose_further_order_columns(&mut plan);
                 plan.doubt = self.check_returns(&plan);
                 return plan;
             }
@@ -185,46 +189,6 @@ impl TableSample {
         self.choose_id(plan, &EVENT_FIELDS, "item_id", &[names::ITEM, names::SKU], false);
     }
 
-    /// Plans the import of the file as items. It is not for a shop's feed, which has rules of its own.
-    pub fn plan_items(&self) -> ReadingPlan {
-        let mut plan = self.start_entity_plan();
-        self.choose_id(&mut plan, &ITEM_FIELDS, "item_id", &[names::ITEM, names::SKU], true);
-        self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "title", names::TITLE);
-        self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "categories", names::CATEGORY);
-        // Amazon Personalize has these names. Elsewhere, a product's description may be a remark in a stock file.
-        if self.has_named("categoryl1") {
-            self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "categories", "categoryl1");
-            self.choose_if_unknown(&mut plan, &ITEM_FIELDS, "description", "productdescription");
-        }
-        self.choose_store(&mut plan);
-        self.separate_stores(&mut plan);
-        if let Some(column) = self.planned_column(&plan, &ITEM_FIELDS, "categories")
-            && let Some(splitter) = self.detect_category_lists(column)
-        {
-            let name = &self.names[column];
-            plan.notes.push(format!("a cell of {name} may list several categories, which are stored separately"));
-            plan.category_splitter = Some(splitter);
-        }
-        self.note_inactive_items(&mut plan);
-        plan
-    }
-
-    /// Keeps the stores of a stock table apart, whose rows would otherwise overwrite each other.
-    fn choose_store(&self, plan: &mut ReadingPlan) {
-        let has_content =
-            CONTENT_FIELDS.iter().any(|field| plan.column_of(field).is_some() || self.has_field(&ITEM_FIELDS, field));
-        if has_content || !self.has_named(names::STOCK) || self.index_of(STORE_CODE).is_some() {
-            return;
-        }
-        let mut stores = self.named(names::STORE);
-        stores.retain(|column| !self.has_flag_words(*column) && !self.may_have_counts(*column));
-        self.choose(plan, STORE_FIELD, stores);
-        if let Some(column) = plan.column_of(STORE_FIELD) {
-            plan.notes.push(format!("a row sets the stock of one {column}, which only requests for that store see"));
-            self.choose(plan, "attributes.quantity", self.named(names::STOCK_COUNT));
-        }
-    }
-
     /// Returns true for a column of `Yes` and `No`, which says whether there is a loyalty card or a store, not which.
     pub(super) fn has_flag_words(&self, column: usize) -> bool {
         self.distinct_count(column) > 0 && self.values(column).all(is_flag_word)
@@ -237,35 +201,6 @@ impl TableSample {
         !is_named_as_id && self.values(column).all(|cell| cell.parse::<f64>().is_ok())
     }
 
-    fn note_inactive_items(&self, plan: &mut ReadingPlan) {
-        for column in self.named(names::IS_ON_SALE) {
-            if self.is_available(plan, column) && self.values(column).any(|cell| parse_flag(cell) == Some(false)) {
-                let name = &self.names[column];
-                plan.notes.push(format!(
-                    "items for which {name} is false are still recommended, unless a request or its scenario filters \
-                     by that attribute"
-                ));
-            }
-        }
-    }
-
-    /// Plans the import of the file as users.
-    pub fn plan_users(&self) -> ReadingPlan {
-        let mut plan = self.start_entity_plan();
-        self.choose_id(&mut plan, &USER_FIELDS, "user_id", &[names::USER], true);
-        plan
-    }
-
-    fn start_entity_plan(&self) -> ReadingPlan {
-        let mut plan = self.given.clone();
-        if self.has_order_lines() {
-            let note = "the rows look like orders, so each would overwrite an earlier one; import them as events, \
-                        which also gives the items their titles";
-            plan.notes.push(note.to_owned());
-        }
-        plan
-    }
-
     /// Returns true if the options describe the rows as plain events. They are then not read as orders, whose event ids
     /// differ, so that repeating an earlier import stores nothing twice.
     fn is_described_as_events(&self, defaults: &EventDefaults) -> bool {
@@ -276,104 +211,6 @@ impl TableSample {
         (has_ids && !defaults.event_type.is_empty())
             || self.given.map.iter().any(|(field, _)| !is_order_field(field))
             || self.dialect.multi_item != MultiItemFormat::default()
-    }
-
-    pub(super) fn choose_order_columns(&self, mut plan: ReadingPlan) -> ReadingPlan {
-        // Shopify calls the order number its name. Elsewhere, a column `order` may be a position.
-        if self.has_named("lineitemname lineitemquantity") {
-            self.choose(&mut plan, "order_id", self.named("name"));
-        }
-        self.choose(&mut plan, "order_id", self.named(names::ORDER));
-        if self.has_named(names::QUANTITY) && self.has_named(names::TIME) {
-            self.choose(&mut plan, "order_id", self.named("order"));
-        }
-        let customers =
-            [self.named(names::USER), self.synonyms_of(&EVENT_FIELDS, "user_id"), self.named(names::CUSTOMER_NAME)];
-        let mut customers = customers.concat();
-        customers.retain(|column| !self.has_flag_words(*column));
-        // Without a column of customers beside it, `visitor_id` is the customer.
-        let visitors = self.named("visitorid");
-        if plan.column_of("user_id").is_some() || customers.iter().any(|column| !visitors.contains(column)) {
-            self.choose(&mut plan, "visitor_id", visitors);
-        }
-        self.choose(&mut plan, "user_id", customers);
-        if plan.column_of("order_id").is_some() {
-            self.choose(&mut plan, "store", self.named(names::ORDER_STORE));
-        }
-        for (field, names) in [
-            ("item_id", names::ITEM),
-            ("sku", names::SKU),
-            ("title", names::TITLE),
-            ("categories", names::CATEGORY),
-            ("quantity", names::QUANTITY),
-            ("returned_quantity", names::RETURNED_QUANTITY),
-            ("status", names::STATUS),
-            // The name of each such column says whether it cancels or returns.
-            ("cancelled", names::CANCELLED),
-            ("returned", names::CANCELLED),
-            ("refunded", names::CANCELLED),
-            ("header_status", "headerstatus"),
-            ("header_cancelled", "headercancelled"),
-            ("header_returned", "headerreturned"),
-            ("header_updated_at", "headerupdatedat"),
-        ] {
-            self.choose(&mut plan, field, self.named(names));
-        }
-        // A column `name` is the customer's, unless it follows the product's code.
-        let codes: Vec<usize> =
-            ["item_id", "sku"].iter().filter_map(|field| self.index_of(plan.column_of(field)?)).collect();
-        let mut titles = self.named("name");
-        titles.retain(|column| codes.iter().any(|code| code + 1 == *column));
-        titles.extend(self.named(names::LINE_TITLE));
-        self.choose(&mut plan, "title", titles);
-        // A total may be that of the whole order, so a price is preferred.
-        if plan.column_of("total").is_none() {
-            self.choose(&mut plan, "price", self.named(names::PRICE));
-        }
-        if plan.column_of("price").is_none() {
-            self.choose(&mut plan, "total", self.named(names::LINE_TOTAL));
-        }
-        self.choose(&mut plan, "status", (0..self.names.len()).filter(|column| self.has_statuses(*column)).collect());
-        self.choose_line_id(&mut plan);
-        // The first rows of a database's table may have no cancellation yet. The state of an address cancels nothing.
-        if plan.column_of("line_id").is_some() || plan.column_of("event_id").is_some() {
-            self.choose(&mut plan, "status", self.named("state"));
-        }
-        plan
-    }
-
-    fn choose_line_id(&self, plan: &mut ReadingPlan) {
-        if plan.column_of("line_id").is_none() {
-            self.choose(plan, "event_id", self.synonyms_of(&EVENT_FIELDS, "event_id"));
-        }
-        if plan.column_of("event_id").is_some() {
-            return;
-        }
-        self.choose(plan, "line_id", self.named(names::LINE));
-        // A column `id` may also be that of the product, or of the order, as it is at Shopify.
-        let product_column = ["item_id", "sku"].iter().find_map(|field| self.index_of(plan.column_of(field)?));
-        if let Some(product_column) = product_column
-            && !self.has_named("lineitemname lineitemquantity")
-        {
-            let mut ids = self.named("id");
-            ids.retain(|column| self.change_mapper.is_some() || self.determines(*column, product_column));
-            self.choose(plan, "line_id", ids);
-        }
-    }
-
-    /// Returns true if all rows that agree in `key_column` also agree in `other_column`.
-    fn determines(&self, key_column: usize, other_column: usize) -> bool {
-        let mut first_by_key = HashMap::new();
-        self.rows.iter().all(|row| {
-            let other = row.get(other_column);
-            *first_by_key.entry(row.get(key_column)).or_insert(other) == other
-        })
-    }
-
-    /// Returns true if a column has a few different values, of which one takes a purchase back.
-    fn has_statuses(&self, column: usize) -> bool {
-        (2..=MAX_STATUS_VALUES).contains(&self.distinct_count(column))
-            && self.values(column).any(|cell| OrderStatus::parse(cell).is_taken_back())
     }
 
     /// Maps a field that has no column yet to the first unused candidate that has values, or else to the first unused.
@@ -453,7 +290,7 @@ impl TableSample {
         ids.len()
     }
 
-    /// Chooses the column of the time by its name or else by its values, and detects the format of its dates.
+    /// Chooses the column of the time by its name or else by its values.
     fn choose_time(&self, plan: &mut ReadingPlan, defaults: &EventDefaults) {
         let synonyms = self.synonyms_of(&EVENT_FIELDS, "timestamp");
         if plan.has_orders() {
@@ -472,15 +309,6 @@ impl TableSample {
             {
                 plan.map.push(("timestamp".to_owned(), self.names[column].clone()));
             }
-        }
-        let column = match plan.column_of("timestamp") {
-            Some(name) => self.index_of(name),
-            None => synonyms.first().copied(),
-        };
-        if let Some(column) = column
-            && defaults.timestamp_parser.formats.is_empty()
-        {
-            self.detect_date_format(plan, column);
         }
     }
 

@@ -9,11 +9,13 @@ use super::sample::TableSample;
 use crate::columns::{EVENT_FIELDS, ITEM_FIELDS};
 use crate::error::Result;
 use crate::messages::shorten_quote;
-use crate::orders::OrderStatus;
+use crate::names::simplify;
+use crate::orders::mark_meaning;
 use crate::sql_names::{is_key_name, quote_name};
-use crate::table::{TableReader, is_missing, simplify};
+use crate::table::{TableReader, is_missing};
 use docent_api::uploads::FileContent;
 use docent_types::limits::MAX_ID_BYTES;
+use docent_types::schema::orders::StatusMeaning;
 use std::collections::{HashMap, HashSet};
 
 /// The number of rows of events that are searched for ids or namesakes. A sorted file has few items in its sample.
@@ -278,8 +280,8 @@ fn header_columns(lines: &TableSample, header: &TableSample, has_orders: bool) -
         return Vec::from_iter(time.map(|column| (column, "timestamp")));
     }
     let mut columns = Vec::from_iter(header.time_column().map(|column| (column, "order_date")));
-    let mark_status = header.order_column("cancelled").map(|column| OrderStatus::of_mark_column(&header.names[column]));
-    let mark_aliases = if mark_status == Some(OrderStatus::Returned) {
+    let mark_status = header.order_column("cancelled").map(|column| mark_meaning(&header.names[column]));
+    let mark_aliases = if mark_status == Some(StatusMeaning::Returned) {
         ["returned", "header_returned"]
     } else {
         ["cancelled", "header_cancelled"]
@@ -292,10 +294,10 @@ fn header_columns(lines: &TableSample, header: &TableSample, has_orders: bool) -
         columns.extend(header.order_column(field).map(|column| (column, alias)));
     }
     if let Some(column) = header.order_column("returned") {
-        let status = OrderStatus::of_mark_column(&header.names[column]);
+        let status = mark_meaning(&header.names[column]);
         if Some(status) != mark_status {
             columns
-                .push((column, if status == OrderStatus::Returned { "header_returned" } else { "header_cancelled" }));
+                .push((column, if status == StatusMeaning::Returned { "header_returned" } else { "header_cancelled" }));
         }
     }
     // Cancelling an order often leaves the rows of its lines untouched.

@@ -121,9 +121,9 @@ fn a_later_date_decides_between_day_and_month_and_nothing_is_guessed() {
         assert_eq!(rows[0].record.as_ref().unwrap().timestamp_ms, parse_date(first).ok());
         assert!(rows[300].record.is_ok());
     }
-    let (rows, plan) = read_events(&start, &[]);
-    assert!(rejection(&rows[0]).starts_with("timestamp"));
-    assert!(plan.notes.join("\n").contains("with the day or with the month"), "{plan:?}");
+    let (_dir, input) = temp_input(start);
+    let error = CsvEventSource::open(input, &dialect(&[("timestamp", "seen")]), event_defaults()).err().unwrap();
+    assert!(error.to_string().contains("with the day or with the month"), "{error}");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn lists_of_categories_are_split_and_names_with_commas_stay_whole() {
         ("Toys,Home, Garden & Tools", "Toys|Home, Garden & Tools"),
         ("Jazz; Folk, World", "Jazz|Folk, World"),
         ("Home/Home, Garden & Tools/Pots, pans", "Home/Home, Garden & Tools/Pots, pans"),
-        ("Food/Food, Drink > Tea/Cans 0,5 l/Tea &amp; cake", "Food/Food, Drink > Tea/Cans 0,5 l/Tea &amp; cake"),
+        ("Food/Food, Drink > Tea/Cans 0,5 l/Tea &amp; cake", "Food/Food, Drink > Tea/Cans 0,5 l/Tea & cake"),
     ] {
         let rows: String = cells.split('/').map(|cell| format!("a,\"{cell}\"\n")).collect();
         let objects: String = cells.split('/').map(|cell| format!("{{\"id\":1,\"category\":\"{cell}\"}}\n")).collect();

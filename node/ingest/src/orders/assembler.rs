@@ -216,7 +216,9 @@ impl OrderAssembler {
         if row.change.is_some() || first_row.change.is_some() {
             false
         } else if first.customer != header.customer {
-            distance_ms == 0 && (first.customer.is_empty() || header.customer.is_empty())
+            // A row with a time but no customer is a guest's, who may have the same number in another store.
+            let lacks_header = |header: &OrderHeader| header.customer.is_empty() && header.time.is_none();
+            lacks_header(first) || lacks_header(header)
         } else if first.customer.is_empty() && first.visitor != header.visitor && distance_ms > 0 {
             false
         } else {

@@ -253,6 +253,11 @@ impl OrderRowSource {
         OrderAssembler::new(self)
     }
 
+    /// Returns true for a column that is read although no field has it: the currency, or an amount.
+    pub(crate) fn reads_unmapped(&self, index: usize) -> bool {
+        self.columns.currency.is_at(index) || self.amounts.uses(index)
+    }
+
     /// Returns true if the column of the time is one that every edit changes.
     pub(super) fn has_time_of_change(&self) -> bool {
         let name = simplify(self.mapping.column_name("timestamp").unwrap_or_default());
@@ -280,6 +285,7 @@ impl OrderRowSource {
             for (field, text) in [("order_id", number), ("user_id", customer), ("store", store)] {
                 check_text(field, text)?;
             }
+            warn_if_float_id("order_id", number, &self.file.warnings);
             warn_if_float_id("user_id", customer, &self.file.warnings);
             number.clone_into(&mut self.current.number);
             store.clone_into(&mut self.current.store);
@@ -550,8 +556,7 @@ impl ImportSource for OrderRowSource {
             );
         }
         let mut unused = self.mapping.unmapped_columns();
-        unused.retain(|column| !self.columns.context.contains(column) && !self.columns.currency.is_at(column.1));
-        unused.retain(|(_, index)| !self.amounts.uses(*index));
+        unused.retain(|column| !self.columns.context.contains(column) && !self.reads_unmapped(column.1));
         if !unused.is_empty() {
             let unused: Vec<String> = unused.into_iter().map(|(column, _)| column).collect();
             notes.push(format!("not used: {}", unused.join(", ")));

@@ -2,9 +2,10 @@
 
 use super::chunk::{self, RowLimits};
 use super::layout::{self, FileColumns, MovieLensFile, UploadLayout};
-use super::reader::{UploadReader, UploadSource, check_chunk_length};
+use super::reader::{OrderChunk, UploadReader, UploadRows, UploadSource, check_chunk_length};
 use super::{to_api_error, whole_file};
 use crate::attributes::{PREVIEW_RECORDS, describe_attribute_types, describe_missing_content};
+use crate::catalog::CollectionAttributes;
 use crate::columns::PROPERTY_FIELDS;
 use crate::convert::{AttributeConverter, AttributeFormats};
 use crate::detection::{FileContent, TableSample};
@@ -12,8 +13,7 @@ use crate::error::IngestError;
 use crate::feeds;
 use crate::file::InputFile;
 use crate::messages::pluralize;
-use crate::orders::line_events;
-use crate::orders::{CatalogMatcher, OrderLineSource, OrderRow, is_removal};
+use crate::orders::{CatalogMatcher, OrderRowSource, ReadOrder};
 use crate::personal_data::PersonalDataFilter;
 use crate::plausibility::{CONFIRM_FLAG, CatalogProbe, DoubtfulReading, check_meaning};
 use crate::preview::MAX_PREVIEW_BYTES;
@@ -50,8 +50,8 @@ pub struct InspectedUpload {
     pub reader: Option<UploadReader>,
     /// The rating types that were inferred from the sample, by name, and that the import should add to the schema.
     pub inferred_types: BTreeMap<String, EventType>,
-    /// The sample of a file of orders, whose products should be looked up for [`InspectedUpload::show_matches`].
-    pub order_rows: Vec<OrderRow>,
+    /// The first chunk of a file of orders, which should be checked for [`InspectedUpload::show_orders`].
+    pub order_chunk: Option<Box<OrderChunk>>,
     /// The items of other events, or of rows that may be those of stores, which should be looked up too.
     pub catalog_probe: Option<CatalogProbe>,
     /// Whether the sample has lines of stores.
@@ -72,15 +72,20 @@ impl InspectedUpload {
         self.reader = None;
     }
 
-    /// Makes the preview show the catalog's items for the sampled orders, and what matched nothing.
-    pub fn show_matches(&mut self, matcher: &CatalogMatcher) {
-        let warnings = ImportWarnings::default();
-        let rows = std::mem::take(&mut self.order_rows);
-        let events = rows.into_iter().filter_map(|row| matcher.resolve(row, &warnings)?.record.ok());
-        show_events(&mut self.preview, events.filter(|event| !is_removal(event)).collect());
-        self.preview.notes.extend(matcher.plan_notes().iter().map(|note| format!("in the sample, {note}")));
-        self.preview.warnings.extend(ImportWarning::from_counts(warnings.counts()));
+    /// Makes the preview show the first orders with the catalog's items, and what matched nothing.
+    pub fn show_orders(&mut self, orders: &[ReadOrder], chunk: &OrderChunk, matcher: Option<&CatalogMatcher>) {
+        show_events(&mut self.preview, order_events(orders.iter().take(SHOWN_ROWS)));
+        self.preview.notes.extend(chunk.assembler.describe_amounts());
+        let notes = matcher.map(CatalogMatcher::plan_notes).unwrap_or_default();
+        self.preview.notes.extend(notes.iter().map(|note| format!("in the sample, {note}")));
+        self.preview.warnings = ImportWarning::from_counts(chunk.warnings.counts());
     }
+}
+
+/// Returns the events that orders are stored as.
+fn order_events<'a>(orders: impl Iterator<Item = &'a ReadOrder>) -> Vec<Event> {
+    let events = orders.flat_map(|read| read.order.to_events().unwrap_or_default());
+    events.filter(|event| !event.is_line_removal()).map(Into::into).collect()
 }
 
 fn show_events(preview: &mut ImportPreview, events: Vec<Event>) {
@@ -98,20 +103,34 @@ pub fn inspect_upload(
     options: UploadOptions,
     head: Bytes,
     schema: &Schema,
+    collection: CollectionAttributes,
     now_ms: i64,
 ) -> Result<InspectedUpload> {
     layout::validate(&file, &options)?;
     check_chunk_length(&head, file.size_bytes)?;
     let hash = blake3::hash(&head);
     let compressed_bytes = whole_file::is_compressed(&head).then_some(file.size_bytes);
-    let mut text = head;
+    let sent = head.clone();
+    let (mut text, mut parts) = (head, Vec::new());
     if compressed_bytes.is_some() {
-        text = whole_file::decompress(&file.name, &text, file.size_bytes)?;
+        (text, parts) = whole_file::decompress(&file.name, &text, file.size_bytes, options.part.as_deref())?;
         file.size_bytes = text.len() as u64;
+    }
+    let mut part_problem = None;
+    if parts.len() > 1 {
+        // The preview must list the parts even if this one is no text.
+        if let Err(error) = UploadLayout::detect(file.clone(), options.clone(), &text) {
+            (text, file.size_bytes, part_problem) = (Bytes::from_static(b"\n"), 1, Some(error.message));
+        }
+        if options.part.is_none() {
+            part_problem = Some(format!("{} has the parts {parts:?}; choose one with the option `part`", file.name));
+        }
     }
     let head = text.slice(..text.len().min(MAX_CHUNK_BYTES));
     let mut layout = UploadLayout::detect(file, options, &head)?;
     layout.compressed_bytes = compressed_bytes;
+    layout.collection =
+        Some(collection.with_declared(&schema.attributes.items)).filter(|known| *known != Default::default());
     let input = layout.head_input(&head).map_err(to_api_error)?;
     let preview = empty_preview(&layout);
     let mut builder = PreviewBuilder {
@@ -122,7 +141,6 @@ pub fn inspect_upload(
         now_ms,
         preview,
         inferred_types: BTreeMap::new(),
-        order_rows: Vec::new(),
         catalog_probe: None,
         has_store_rows: false,
         doubt: None,
@@ -147,14 +165,27 @@ pub fn inspect_upload(
             None
         }
     };
+    let reader = reader.filter(|_| part_problem.is_none());
+    if parts.len() > 1 {
+        builder.preview.problem = part_problem.or(builder.preview.problem);
+        builder.preview.part = builder.layout.options.part.or_else(|| parts.first().cloned());
+        builder.preview.parts = parts;
+    }
     if builder.preview.kind.is_none() {
         builder.preview.skip_reason = Some("this does not look like a table of events, items or users".to_owned());
+    }
+    let mut order_chunk = None;
+    if let Some(mut reader) = reader.clone().filter(|_| builder.layout.plan.has_orders())
+        && let Some(data) = reader.next_chunk().and_then(|range| sent.get(range.start as usize..))
+        && let UploadRows::Orders(chunk) = reader.read_chunk(data, schema, now_ms, &ImportWarnings::default())?
+    {
+        order_chunk = Some(chunk);
     }
     let mut inspected = InspectedUpload {
         preview: builder.preview,
         reader,
         inferred_types: builder.inferred_types,
-        order_rows: builder.order_rows,
+        order_chunk,
         catalog_probe: builder.catalog_probe,
         has_store_rows: builder.has_store_rows,
         is_confirmed: builder.layout.options.confirm_reading == Some(true),
@@ -172,6 +203,8 @@ fn empty_preview(layout: &UploadLayout) -> ImportPreview {
         delimiter: (layout.format == UploadFormat::Csv).then(|| layout.delimiter.clone()),
         encoding: layout.encoding().name().to_owned(),
         has_header: layout.has_header(),
+        parts: Vec::new(),
+        part: None,
         dataset: None,
         skip_reason: None,
         problem: None,
@@ -188,6 +221,7 @@ fn empty_preview(layout: &UploadLayout) -> ImportPreview {
         event_types: Vec::new(),
         notes: Vec::new(),
         warnings: Vec::new(),
+        orders: None,
     }
 }
 
@@ -200,7 +234,6 @@ struct PreviewBuilder<'a> {
     now_ms: i64,
     preview: ImportPreview,
     inferred_types: BTreeMap<String, EventType>,
-    order_rows: Vec<OrderRow>,
     catalog_probe: Option<CatalogProbe>,
     has_store_rows: bool,
     /// What is implausible about the sampled events.
@@ -355,11 +388,7 @@ impl PreviewBuilder<'_> {
     fn sample(&mut self, source: UploadSource) -> AttributeFormats {
         let declared = &self.schema.attributes;
         match source {
-            UploadSource::CsvEvents(source) => {
-                self.sample_events(source);
-                AttributeFormats::default()
-            }
-            UploadSource::JsonlEvents(source) => {
+            UploadSource::Events(source) => {
                 self.sample_events(source);
                 AttributeFormats::default()
             }
@@ -392,12 +421,17 @@ impl PreviewBuilder<'_> {
         self.describe_events(events);
     }
 
-    fn sample_orders(&mut self, mut source: OrderLineSource) {
-        self.order_rows = self.read_sample(&mut source, PREVIEW_EVENTS);
-        self.personal_data_filter(&source).apply(line_events(&mut self.order_rows));
-        let lines = self.summarize(&source, self.order_rows.clone());
-        let events = lines.into_iter().flatten().map(|line| line.event);
-        self.describe_events(events.filter(|event| !is_removal(event)).collect());
+    fn sample_orders(&mut self, mut source: OrderRowSource) {
+        for (index, column) in self.preview.columns.iter_mut().enumerate() {
+            if column.usage == ColumnUsage::Ignored && source.reads_unmapped(index) {
+                column.usage = ColumnUsage::Field;
+            }
+        }
+        let mut rows = self.read_sample(&mut source, PREVIEW_EVENTS);
+        self.personal_data_filter(&source).apply_to_rows(&mut rows);
+        let rows = self.summarize(&source, rows);
+        let orders = source.into_assembler().assemble(rows, &CatalogMatcher::default());
+        self.describe_events(order_events(orders.iter().flat_map(|row| &row.record)));
     }
 
     fn personal_data_filter(&self, source: &impl ImportSource) -> PersonalDataFilter {
@@ -473,9 +507,9 @@ impl PreviewBuilder<'_> {
         let limits = RowLimits { max_rows, max_bytes: MAX_PREVIEW_BYTES };
         let sample = chunk::read_rows(source, &self.input, self.layout.format, limits);
         let read_bytes = if self.layout.is_read_whole {
-            sample.position_in_whole_file(&self.head, self.layout.encoding())
+            sample.position_in_whole_file(&self.head, &self.layout.line_break())
         } else {
-            chunk::length_of_lines(&self.head, sample.lines_read, self.layout.encoding())
+            chunk::length_of_lines(&self.head, sample.lines_read, &self.layout.line_break())
         };
         self.read_error = sample.error.filter(|_| self.layout.is_read_whole);
         let rows = sample.rows;

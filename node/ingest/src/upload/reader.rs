@@ -3,19 +3,21 @@
 use super::chunk::{self, ChunkRows, RowLimits};
 use super::layout::{MovieLensFile, UploadLayout};
 use super::{to_api_error, whole_file};
+use crate::catalog::CollectionAttributes;
+use crate::column_formats::{SettledFormats, UploadFormats};
 use crate::convert::{AttributeConverter, AttributeFormats};
 use crate::csv::CsvEventSource;
-use crate::entities::{self, EntitySource};
+use crate::entities::{self, EntityReadOptions, EntitySource};
 use crate::error::IngestError;
 use crate::events::JsonlEventSource;
 use crate::feeds;
 use crate::file::InputFile;
 use crate::item_files::ItemSource;
 use crate::nested::MAX_LIST_ELEMENTS;
-use crate::orders::{CurrentOrder, OrderLineSource, OrderRow, line_events};
+use crate::orders::{OrderAssembler, OrderRow, OrderRowSource};
 use crate::personal_data::{IdentifyingFields, PersonalDataFilter};
 use crate::properties::PropertyTableSource;
-use crate::row::{EntityUpdate, ImportEntity, ImportSource, MAX_BATCH_BYTES, SourceRow};
+use crate::row::{EntityUpdate, ImportEntity, ImportSource, MAX_BATCH_BYTES, RejectReason, SourceRow};
 use crate::type_mapping::EventTypeMapper;
 use crate::warnings::ImportWarnings;
 use bytes::Bytes;
@@ -24,10 +26,12 @@ use docent_proto::v1::{Event, Item, User};
 use docent_types::codec::FieldSince36;
 use docent_types::limits::MAX_BATCH_SIZE;
 use docent_types::schema::Schema;
+use docent_types::schema::orders::{OrderSettings, find_time_zone};
 use docent_types::{Error, Result};
 use encoding_rs::Encoding;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
+use std::sync::Arc;
 
 /// The limit on the header, which every cursor repeats.
 const MAX_HEADER_BYTES: usize = 256 << 10;
@@ -54,30 +58,61 @@ pub struct UploadReader {
     /// The hash of a file that every request carries.
     pub(super) file_hash: Option<[u8; 32]>,
     pub(super) attribute_formats: AttributeFormats,
-    /// The order that the next chunk may continue.
-    order: CurrentOrder,
     /// A node of an older release rejects a cursor that has any, and so cannot import them.
     #[serde(with = "FieldSince36::<12>")]
     identifying_fields: IdentifyingFields,
+    #[serde(with = "FieldSince36::<13>")]
+    formats: SettledFormats,
 }
 
 /// The rows of one chunk, with their line numbers in the file.
 #[derive(Debug, PartialEq)]
 pub enum UploadRows {
     Events(Vec<SourceRow<Event>>),
-    /// These become events through a [`crate::orders::CatalogMatcher`].
-    Orders(Vec<OrderRow>),
+    Orders(Box<OrderChunk>),
     Items(Vec<SourceRow<EntityUpdate<Item>>>),
     Users(Vec<SourceRow<EntityUpdate<User>>>),
 }
 
+/// The rows of a chunk of orders. Unless an order fills the chunk, the chunk ends where an order does.
+pub struct OrderChunk {
+    pub rows: Vec<OrderRow>,
+    pub rejected: Vec<(u64, RejectReason)>,
+    pub assembler: OrderAssembler,
+    /// What the assembler notices.
+    pub warnings: ImportWarnings,
+    /// The number of the file's lines before the chunk.
+    pub first_line: u64,
+    /// Whether the collection or the options name a time zone.
+    pub has_zone: bool,
+    pub is_last: bool,
+}
+
+impl std::fmt::Debug for OrderChunk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("OrderChunk").field(&self.rows).field(&self.rejected).finish()
+    }
+}
+
+impl PartialEq for OrderChunk {
+    fn eq(&self, other: &OrderChunk) -> bool {
+        self.rows == other.rows && self.rejected == other.rejected
+    }
+}
+
 /// The source that `docent import` uses for a kind and a format.
 pub(super) enum UploadSource {
-    CsvEvents(CsvEventSource),
-    JsonlEvents(JsonlEventSource),
-    Orders(Box<OrderLineSource>),
+    Events(Box<dyn ImportSource<Record = Event>>),
+    Orders(Box<OrderRowSource>),
     Items(ItemSource),
-    Users(EntitySource<User>),
+    Users(Box<EntitySource<User>>),
+}
+
+impl UploadLayout {
+    fn order_answers(&self) -> OrderSettings {
+        let options = self.options.clone();
+        OrderSettings { time_zone: options.time_zone, statuses: options.statuses, amounts: options.amounts }
+    }
 }
 
 impl UploadSource {
@@ -89,42 +124,43 @@ impl UploadSource {
         now_ms: i64,
     ) -> Result<UploadSource, IngestError> {
         let options = layout.entity_options();
+        let mut defaults = layout.event_defaults(now_ms);
+        let zone = layout.options.time_zone.as_deref().or(schema.time_zone()).map(find_time_zone).transpose();
+        defaults.timestamp_parser.zone = zone.map_err(|error| IngestError::invalid_options(error.message))?;
         let source = match (kind, layout.format) {
             (ImportKind::Events, format) if layout.plan.has_orders() => {
-                let defaults = layout.event_defaults(now_ms);
-                let source = OrderLineSource::open(input, &options.dialect, format, &layout.plan, defaults)?;
+                let mut settings = schema.orders.clone().unwrap_or_default();
+                settings.extend(&layout.order_answers());
+                let source = OrderRowSource::open(input, &options.dialect, format, &layout.plan, defaults, &settings)?;
                 UploadSource::Orders(Box::new(source))
             }
             (ImportKind::Events, UploadFormat::Csv) => {
-                UploadSource::CsvEvents(CsvEventSource::open(input, &options.dialect, layout.event_defaults(now_ms))?)
+                UploadSource::Events(Box::new(CsvEventSource::open(input, &options.dialect, defaults)?))
             }
             (ImportKind::Events, UploadFormat::Jsonl) => {
-                let defaults = layout.event_defaults(now_ms);
-                UploadSource::JsonlEvents(JsonlEventSource::open(input, &options.dialect.map, defaults)?)
+                UploadSource::Events(Box::new(JsonlEventSource::open(input, &options.dialect.map, defaults)?))
             }
             (ImportKind::Items, _) if layout.movielens_file == Some(MovieLensFile::Movies) => {
                 UploadSource::Items(Box::new(entities::open_movielens_movies(input)?))
             }
-            (ImportKind::Items, UploadFormat::Csv) => {
-                if let Some(feed) = feeds::detect(&input, &options.dialect)? {
-                    let options = layout.feed_options(schema, now_ms);
-                    UploadSource::Items(Box::new(feeds::open(input, feed.format, &options)?))
+            (ImportKind::Items, format) => {
+                let is_table = format == UploadFormat::Csv;
+                let source = if is_table && let Some(feed) = feeds::detect(&input, &options.dialect)? {
+                    feeds::open(input, feed.format, &layout.feed_options(schema, now_ms))?
                 } else if layout.is_read_whole
+                    && is_table
                     && let Some(columns) = PropertyTableSource::detect_columns(&input, &options)?
                 {
-                    UploadSource::Items(Box::new(PropertyTableSource::new(vec![(input, columns)], options)))
+                    PropertyTableSource::open(vec![(input, columns)], &options)
                 } else {
-                    UploadSource::Items(Box::new(
-                        entities::open_items_csv(input, &options)?.with_plan(layout.plan.clone()),
-                    ))
-                }
+                    EntitySource::open(input, format, &options, &layout.plan)?
+                };
+                UploadSource::Items(Box::new(source))
             }
-            (ImportKind::Items, UploadFormat::Jsonl) => UploadSource::Items(Box::new(
-                entities::open_items_jsonl(input, &options)?.with_plan(layout.plan.clone()),
-            )),
-            (ImportKind::Users, UploadFormat::Csv) => UploadSource::Users(entities::open_users_csv(input, &options)?),
-            (ImportKind::Users, UploadFormat::Jsonl) => {
-                UploadSource::Users(entities::open_users_jsonl(input, &options)?)
+            (ImportKind::Users, format) => {
+                let collection = CollectionAttributes::default().with_declared(&schema.attributes.users);
+                let options = EntityReadOptions { collection, ..options };
+                UploadSource::Users(Box::new(EntitySource::open(input, format, &options, &layout.plan)?))
             }
         };
         Ok(source)
@@ -150,13 +186,15 @@ impl UploadReader {
     ) -> Result<UploadReader, IngestError> {
         let byte_order_mark = Encoding::for_bom(head).filter(|(encoding, _)| *encoding == layout.encoding());
         let mark_bytes = byte_order_mark.map_or(0, |(_, length)| length);
-        let header_bytes = chunk::length_of_lines(head, header_line_count, layout.encoding()).max(mark_bytes);
+        let header_bytes = chunk::length_of_lines(head, header_line_count, &layout.line_break()).max(mark_bytes);
         if header_bytes > MAX_HEADER_BYTES {
             return Err(IngestError::unreadable(format!("the header is longer than {MAX_HEADER_BYTES} bytes"))
                 .with_hint("import the file with `docent import`"));
         }
         let next_chunk_bytes = if layout.plan.has_orders() { MAX_CHUNK_BYTES } else { MIN_CHUNK_BYTES };
+        let formats = layout.formats.settled.lock().clone();
         Ok(UploadReader {
+            formats,
             layout,
             kind,
             header: head[..header_bytes].to_vec(),
@@ -167,13 +205,32 @@ impl UploadReader {
             row_count: 0,
             file_hash: None,
             attribute_formats: AttributeFormats::default(),
-            order: CurrentOrder::default(),
             identifying_fields: IdentifyingFields::new(),
         })
     }
 
+    /// Leaves out the formats that need no column to be read, so that the nodes of an older release accept the cursor.
+    /// A later value that contradicts them is then read by itself.
+    #[must_use]
+    pub fn for_older_nodes(mut self) -> UploadReader {
+        self.formats.forget_ordinary();
+        self.attribute_formats.forget_ordinary();
+        self
+    }
+
     pub fn kind(&self) -> ImportKind {
         self.kind
+    }
+
+    /// Returns the answers about orders that the options give.
+    pub fn order_answers(&self) -> OrderSettings {
+        self.layout.order_answers()
+    }
+
+    /// Goes back to the first row.
+    pub fn rewind(&mut self) {
+        self.offset = self.header.len() as u64;
+        self.line_count = self.header_line_count;
     }
 
     /// Returns true if every chunk is the whole file.
@@ -215,20 +272,15 @@ impl UploadReader {
         now_ms: i64,
         warnings: &ImportWarnings,
     ) -> Result<UploadRows> {
+        self.layout.formats = UploadFormats { settled: Arc::new(self.formats.clone().into()), is_inspected: true };
         let data = self.unpack(data)?;
         let input = self.open_input(&data)?;
         let source =
             UploadSource::open(&self.layout, self.kind, input.clone(), schema, now_ms).map_err(to_api_error)?;
         let text = ChunkText { input, data: &data, warnings };
         let mut rows = match source {
-            UploadSource::CsvEvents(source) => UploadRows::Events(self.read_events(source, &text, schema)?),
-            UploadSource::JsonlEvents(source) => UploadRows::Events(self.read_events(source, &text, schema)?),
-            UploadSource::Orders(mut source) => {
-                source.order = std::mem::take(&mut self.order);
-                let rows = self.read_rows(&mut source, &text)?;
-                self.order = source.order;
-                UploadRows::Orders(rows)
-            }
+            UploadSource::Events(source) => UploadRows::Events(self.read_events(source, &text, schema)?),
+            UploadSource::Orders(source) => UploadRows::Orders(Box::new(self.read_orders(*source, &text, schema)?)),
             UploadSource::Items(source) => UploadRows::Items(self.read_entities(source, &text, schema)?),
             UploadSource::Users(source) => UploadRows::Users(self.read_entities(source, &text, schema)?),
         };
@@ -237,7 +289,7 @@ impl UploadReader {
             .with_known_fields(std::mem::take(&mut self.identifying_fields));
         match &mut rows {
             UploadRows::Events(rows) => filter.apply_to_rows(rows),
-            UploadRows::Orders(rows) => filter.apply(line_events(rows)),
+            UploadRows::Orders(chunk) => filter.apply(&mut chunk.rows),
             UploadRows::Users(rows) => filter.apply_to_rows(rows),
             UploadRows::Items(_) => {}
         }
@@ -251,7 +303,8 @@ impl UploadReader {
             return Err(Error::invalid("data", "data must be the whole file, as it was at the start of the upload"));
         }
         let Some(size_bytes) = self.layout.compressed_bytes else { return Ok(Bytes::copy_from_slice(data)) };
-        let text = whole_file::decompress(&self.layout.file.name, data, size_bytes)?;
+        let part = self.layout.options.part.as_deref();
+        let (text, _) = whole_file::decompress(&self.layout.file.name, data, size_bytes, part)?;
         let Range { start, end } = self.next_text();
         Ok(if self.layout.is_read_whole { text } else { text.slice(start as usize..end as usize) })
     }
@@ -262,7 +315,7 @@ impl UploadReader {
         }
         let remaining_bytes = self.layout.file.size_bytes - self.offset;
         check_chunk_length(data, remaining_bytes)?;
-        let text = [&self.header[..], chunk::line_feed(self.layout.encoding()), &data[..]].concat();
+        let text = [&self.header[..], &self.layout.line_break(), &data[..]].concat();
         self.layout.input(text.into(), data.len() as u64 == remaining_bytes).map_err(to_api_error)
     }
 
@@ -299,8 +352,40 @@ impl UploadReader {
             return Err(to_api_error(error));
         }
         self.row_count += batch.rows.len();
-        self.offset = batch.position_in_whole_file(text.data, self.layout.encoding()) as u64;
+        self.offset = batch.position_in_whole_file(text.data, &self.layout.line_break()) as u64;
         Ok(batch.rows)
+    }
+
+    fn read_orders(&mut self, mut source: OrderRowSource, text: &ChunkText<'_>, schema: &Schema) -> Result<OrderChunk> {
+        let mut batch = chunk::read_rows(&mut source, &text.input, self.layout.format, self.batch_limits());
+        let last_row = batch.rows.iter().rev().find_map(|row| row.record.as_ref().ok());
+        // The last order may go on, so it is left for the next chunk, unless that could not have more of it.
+        if let Some(start) = last_row.map(OrderRow::first_line).filter(|_| !batch.is_finished)
+            && (batch.rows[0].line < start || (batch.error.is_some() && text.data.len() < MAX_CHUNK_BYTES))
+        {
+            batch.rows.retain(|row| row.line < start);
+            batch.lines_read = start - 1;
+        }
+        let first_line = self.line_count;
+        let (mut rows, mut rejected) = (Vec::new(), Vec::new());
+        for SourceRow { line, record } in self.advance(batch, text.data)? {
+            match record {
+                Ok(mut row) => {
+                    row.line = line;
+                    rows.push(row);
+                }
+                Err(reason) => rejected.push((line, reason)),
+            }
+        }
+        Ok(OrderChunk {
+            rows,
+            rejected,
+            warnings: source.warnings(),
+            assembler: source.into_assembler(),
+            first_line,
+            has_zone: schema.time_zone().is_some() || self.layout.options.time_zone.is_some(),
+            is_last: self.next_chunk().is_none(),
+        })
     }
 
     fn read_events(
@@ -336,8 +421,12 @@ impl UploadReader {
     fn advance<T>(&mut self, chunk_rows: ChunkRows<T>, data: &[u8]) -> Result<Vec<SourceRow<T>>> {
         let ChunkRows { mut rows, lines_read, .. } = chunk_rows;
         let lines_before_data = self.header_line_count + 1;
-        let data_line_count = lines_read.saturating_sub(lines_before_data);
-        let read_bytes = chunk::length_of_lines(data, data_line_count, self.layout.encoding());
+        let line_break = self.layout.line_break();
+        let mut data_line_count = lines_read.saturating_sub(lines_before_data);
+        if data_line_count == 0 && data.len() == MAX_CHUNK_BYTES {
+            data_line_count = chunk::count_empty_rows(data, &self.layout.delimiter, &line_break);
+        }
+        let read_bytes = chunk::length_of_lines(data, data_line_count, &line_break);
         if read_bytes == 0 && data.len() == MAX_CHUNK_BYTES {
             let message = format!(
                 "the row after line {} of {} is longer than {MAX_CHUNK_BYTES} bytes; import the file with `docent \

@@ -194,18 +194,15 @@ pub(super) async fn import_inputs(
                     .with_hint("import it with `docent import jsonl`: its columns are read as keys"));
             }
             for input in inputs {
-                let file = EventFile::plan(
-                    input,
-                    &dialect,
-                    UploadFormat::Csv,
-                    in_zone(events.defaults(&delimited.text)?, target).await?,
-                    report,
-                )?;
+                let file =
+                    EventFile::plan(input, &dialect, UploadFormat::Csv, events.defaults(&delimited.text)?, report)?;
                 if file.plan.has_orders() {
                     orders::import(|settings| file.open_orders(settings), target, options, report).await?;
                     continue;
                 }
-                let source = CsvEventSource::open(file.input, &file.dialect, file.defaults)?;
+                let open = || CsvEventSource::open(file.input.clone(), &file.dialect, file.defaults.clone()).map(drop);
+                let defaults = in_zone(file.defaults.clone(), open, target, options).await?;
+                let source = CsvEventSource::open(file.input, &file.dialect, defaults)?;
                 import_planned_events(source, Some(&file.plan), target, options, report).await?;
             }
         }
@@ -222,7 +219,7 @@ pub(super) async fn import_inputs(
             let visitor_links = merge_visitors.then(VisitorLinks::default);
             let dialect = CsvDialect { map: map.concat(), ..CsvDialect::default() };
             for input in inputs {
-                let defaults = in_zone(events.defaults(text)?, target).await?;
+                let defaults = events.defaults(text)?;
                 let file = match format {
                     EventFormatFlag::Auto => EventFile::plan(input, &dialect, UploadFormat::Jsonl, defaults, report)?,
                     _ => EventFile::new(
@@ -237,7 +234,10 @@ pub(super) async fn import_inputs(
                     orders::import(|settings| file.open_orders(settings), target, options, report).await?;
                     continue;
                 }
-                let source = JsonlEventSource::open(file.input, &file.dialect.map, file.defaults)?
+                let open =
+                    || JsonlEventSource::open(file.input.clone(), &file.dialect.map, file.defaults.clone()).map(drop);
+                let defaults = in_zone(file.defaults.clone(), open, target, options).await?;
+                let source = JsonlEventSource::open(file.input, &file.dialect.map, defaults)?
                     .with_format((*format).into())
                     .with_visitor_links(visitor_links.clone());
                 import_planned_events(source, Some(&file.plan), target, options, report).await?;
@@ -254,9 +254,21 @@ pub(super) async fn import_inputs(
     Ok(())
 }
 
-/// Adds the zone that the command or the collection names.
-async fn in_zone(mut defaults: EventDefaults, target: &ImportTarget<'_>) -> Result<EventDefaults> {
-    let name = order_answers::fetch_time_zone(target).await?;
+/// Adds the zone that the command or the collection names. Before it waits for the cluster, it tries `open`, so that a
+/// mistake in the command is reported at once.
+async fn in_zone(
+    mut defaults: EventDefaults,
+    open: impl FnOnce() -> docent_ingest::Result<()>,
+    target: &ImportTarget<'_>,
+    options: PipelineOptions,
+) -> Result<EventDefaults> {
+    let name = match order_answers::fetch_settings(target.cluster, target.answers).await {
+        Ok((_, settings)) => settings.time_zone,
+        Err(_) => {
+            open()?;
+            order_answers::fetch_for_import(target, options).await?.1.time_zone
+        }
+    };
     defaults.timestamp_parser.zone = name.as_deref().map(find_time_zone).transpose()?;
     Ok(defaults)
 }

@@ -31,14 +31,15 @@ pub(crate) use sql_queries::SqlFlags;
 
 use crate::cli::BinaryCommands;
 use crate::commands::generate::DatasetSizeFlags;
-use crate::database_flags::ImportDatabaseArgs;
+use crate::database_flags::{DatabaseFlags, ImportDatabaseArgs};
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::import::command_line::ImportCommandLine;
 use crate::import::inputs::InputLocation;
+use crate::import::order_answers::{self, OrderAnswerFlags};
 use crate::import::pipeline::PipelineOptions;
 use crate::import::registry::ActiveImport;
-use crate::import::report::ImportReport;
+use crate::import::report::{ImportReport, SourceSummary};
 use crate::import::sender::ImportTarget;
 use crate::import::undo;
 use crate::path_arguments::{InputParser, LocationParser};
@@ -97,6 +98,8 @@ pub struct ImportArgs {
     /// import. For items, undo the latest import of the same files
     #[arg(long, global = true)]
     undo: bool,
+    #[command(flatten)]
+    orders: OrderAnswerFlags,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -258,7 +261,9 @@ pub async fn run(flags: &GlobalFlags, args: &ImportArgs, binary: &dyn BinaryComm
     // Only an import that adds data gets a number, with which it can be undone later.
     let adds_data = !args.undo && !args.dry_run;
     let registry_entry = adds_data.then(|| ActiveImport::new(&cluster, &args.describe_source()));
+    let answers = args.orders.answers();
     let target = ImportTarget {
+        answers: Some(&answers),
         restore_deleted: args.restore_deleted,
         replace: args.replace,
         is_dry_run: args.dry_run,
@@ -271,12 +276,29 @@ pub async fn run(flags: &GlobalFlags, args: &ImportArgs, binary: &dyn BinaryComm
         None => detected::import(&args.files, &args.queries, &target, args.pipeline_options(), &mut report).await,
     };
 
+    // An import of orders has done this before it stored any.
+    if result.is_ok()
+        && !report.has_orders
+        && let Err(failure) = order_answers::remember(&target, &answers).await
+    {
+        report.add_plan_notes(vec![order_answers::describe_failure(&failure)]);
+    }
+
     // A failed import is recorded too, because it may have sent some of its records.
     let import_number = match &registry_entry {
         Some(entry) => entry.finish(&report, result.is_ok()).await,
         None => None,
     };
     result?;
+    let reads_files = matches!(args.source, None | Some(ImportCommand::Files(_)));
+    let is_empty = |source: &SourceSummary| source.counts.total() == 0 && source.warnings.is_empty();
+    if reads_files
+        && report.sources().iter().all(is_empty)
+        && let Some(source) = report.sources().first()
+    {
+        return Err(CliError::failed(format!("nothing was imported: {} has no rows", source.name))
+            .with_hint("check that the export is complete"));
+    }
     report.with_import_number(import_number).finish(flags.output)
 }
 
@@ -302,7 +324,8 @@ async fn import_source(
             full_export::import(target, dir, *skip_erasures, options, report).await
         }
         ImportCommand::Database(args) => {
-            let rows = binary.read_database(&args.database).await?;
+            let time_zone = order_answers::fetch_for_import(target, options).await?.1.time_zone;
+            let rows = binary.read_database(&DatabaseFlags { time_zone, ..args.database.clone() }).await?;
             let missing = database::MissingItems::from_flags(args.whole_catalog, args.confirm_hiding);
             database::import(rows, &args.database, missing, target, options, report).await
         }

@@ -1,6 +1,7 @@
 //! Imports a table of orders: reads all rows, finds their products, checks the sums, and only then stores anything.
 
 use crate::error::{CliError, Result};
+use crate::import::event_preview::describe_event;
 use crate::import::order_answers;
 use crate::import::order_sender::OrderSender;
 use crate::import::order_spool::OrderSpool;
@@ -29,6 +30,8 @@ use docent_types::schema::orders::OrderSettings;
 use parking_lot::Mutex;
 use std::io;
 
+/// The memory for rows, beyond which they are kept in temporary files.
+const MAX_ROW_BYTES: usize = 128 << 20;
 /// The rows that are read between two updates of the progress.
 const SLICE_ROWS: usize = 10_000;
 /// Of more orders than this, so many are looked up first. If none of them is stored, the others are not looked up.
@@ -47,6 +50,7 @@ struct SpooledOrders {
     /// Whether the orders that `implied_answers` leave in doubt are left out, as in a connector's poll.
     holds_back: bool,
     implied_answers: OrderSettings,
+    first_event: Option<String>,
     position: u64,
     order_count: u64,
 }
@@ -59,12 +63,7 @@ pub(super) async fn import(
     report: &mut ImportReport,
 ) -> Result<()> {
     let mut answers = target.answers.cloned().unwrap_or_default();
-    let (schema, settings) = match order_answers::fetch_settings(target.cluster, Some(&answers)).await {
-        Ok((schema, settings)) => (Some(schema), settings),
-        // A dry run works without a cluster.
-        Err(_) if target.is_dry_run => (None, answers.clone()),
-        Err(error) => return Err(error),
-    };
+    let (schema, settings) = order_answers::fetch_for_import(target, options).await?;
     let source = open(&settings)?;
     report.add_plan_notes(source.plan_notes());
     let declared = schema.as_ref().map(|schema| schema.attributes.users.clone()).unwrap_or_default();
@@ -79,6 +78,7 @@ pub(super) async fn import(
     let lacks_zone = check.has_local_times && settings.time_zone.is_none();
     let needs_zone = lacks_zone && is_online && prepare(target.cluster, Vec::new(), true).await?.has_clicks;
     let summary = check.summarize(true, needs_zone);
+    report.add_plan_notes(orders.first_event.iter().map(|event| note(&format!("the first event: {event}"))).collect());
     report.add_plan_notes(orders.assembler.describe_amounts().iter().map(|text| note(text)).collect());
     report.add_plan_notes(describe_sums(&summary).chain(check.notes()).map(|text| note(&text)).collect());
     if let Some(entry) = target.registry_entry.filter(|_| check.may_repeat_under_other_users())
@@ -127,7 +127,7 @@ async fn read_rows(
 ) -> Result<(SpooledOrders, u64)> {
     let name = source.name().to_owned();
     let mut progress = ProgressReporter::new("reading the orders", source.total_size());
-    let mut spool = OrderSpool::default();
+    let mut spool = OrderSpool::new(MAX_ROW_BYTES);
     let mut matcher = CatalogMatcher::default();
     let (mut row_count, mut rejected_count) = (0, 0);
     loop {
@@ -180,6 +180,7 @@ async fn read_rows(
         next_part: 0,
         holds_back: false,
         implied_answers: OrderSettings::default(),
+        first_event: None,
         position: 0,
         order_count: 0,
     };
@@ -256,6 +257,11 @@ async fn read_catalog(cluster: &ClusterClient, matcher: &mut CatalogMatcher) -> 
 impl SpooledOrders {
     fn assemble_part(&mut self, part: usize) -> io::Result<Vec<SourceRow<ReadOrder>>> {
         let mut orders = self.assembler.assemble(self.spool.read_part(part)?, &self.matcher);
+        if self.first_event.is_none() {
+            let orders = orders.iter().flat_map(|row| &row.record);
+            let mut events = orders.flat_map(|read| read.order.to_events().unwrap_or_default());
+            self.first_event = events.find(|event| !event.is_line_removal()).map(|event| describe_event(&event.into()));
+        }
         // A shard stores a user's orders more cheaply together. Partial ones may be the successive states of a line.
         fn owner(row: &SourceRow<ReadOrder>) -> Option<&docent_types::UserId> {
             row.record.as_ref().ok().map(|read| &read.order.owner)
@@ -283,7 +289,7 @@ impl SpooledOrders {
                 let doubtful = compared.iter().filter(|read| read.is_doubtful(&OrderSettings::default()));
                 doubtful.for_each(|read| lines.mark_order(&mut (*read).clone().into()));
                 compared.retain(has_unknown_status);
-            } else if is_online && compared.len() > PROBED_ORDERS {
+            } else if is_online && !target.is_dry_run && compared.len() > PROBED_ORDERS {
                 let mut probe = OrderCheck::default();
                 let sample: Vec<&ReadOrder> =
                     compared.iter().copied().step_by(compared.len().div_ceil(PROBED_ORDERS)).collect();

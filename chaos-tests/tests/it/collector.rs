@@ -382,7 +382,12 @@ fn orders_are_read_by_bought_together_buy_again_and_experiments() {
     for _attempt in 0..2 {
         assert_eq!(collect(addr, "any key", &[cancel("tent"), cancel("boat")]), ["unknown_order"]);
     }
-    assert_eq!(stored_events(&client, "u1")[..3], ["cancel pegs", "cancel tent", "purchase camera"]);
+    // Each order also keeps the cancellation itself, for lines that are still to come.
+    let of_order = "cancel docent.unknown_product";
+    assert_eq!(
+        stored_events(&client, "u1")[..5],
+        [of_order, of_order, "cancel pegs", "cancel tent", "purchase camera"]
+    );
 
     // Any page can reach a port without keys, so there an invented write key must not let it write.
     let authorization = basic("any key");

@@ -1,9 +1,9 @@
-//! Tests that an order counts once while its owner changes, and stays erased under any owner.
+//! Tests that an order counts once while its source or its owner changes, and stays erased under any owner.
 
 use crate::experiments::poll_until;
-use crate::support::must;
+use crate::support::{must, start_single_node};
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};
 
 #[test]
@@ -88,4 +88,106 @@ fn an_order_has_one_owner_through_a_merge_erasures_a_split_a_kill_and_a_restore(
     must(client.post("/v1/users/hal/merge", &json!({ "from": "gil" })));
     import_with_event_id("hal", 7);
     poll_until(|| must(client.get("/v1/results"))["total"]["shop_revenue"].as_f64(), |revenue| *revenue == Some(47.0));
+}
+
+/// A cluster whose orders are all of one day.
+struct Shop {
+    cluster: TestCluster,
+    ordered_ms: u64,
+}
+
+impl Shop {
+    #[track_caller]
+    fn send(&self, mut order: Value) -> String {
+        order["timestamp"] = self.ordered_ms.into();
+        let response = must(self.cluster.client(0).post("/v1/orders", &json!({ "orders": [order] })));
+        response["results"][0]["outcome"].as_str().unwrap().to_owned()
+    }
+
+    fn import(&self, name: &str, header: &str, rows: &[&str]) {
+        let rows = Vec::from_iter(rows.iter().map(|row| format!("{row},{}\n", self.ordered_ms)));
+        let path = self.cluster.dir().join(name);
+        std::fs::write(&path, format!("{header},timestamp\n{}", rows.concat())).unwrap();
+        self.cluster.run_cli(&["import", "csv", path.to_str().unwrap()]).unwrap();
+    }
+
+    fn track(&self, user_id: &str, event: &str, delay_ms: u64, properties: Value) {
+        let timestamp = self.ordered_ms + delay_ms;
+        let call = json!({ "userId": user_id, "event": event, "timestamp": timestamp, "properties": properties });
+        must(self.cluster.client(0).post("/v1/track", &call));
+    }
+
+    #[track_caller]
+    fn assert_revenue(&self, expected: f64) {
+        println!("expecting a revenue of {expected}");
+        let read = || must(self.cluster.client(0).get("/v1/results"))["total"]["shop_revenue"].as_f64();
+        poll_until(read, |revenue| *revenue == Some(expected));
+    }
+}
+
+#[test]
+fn an_order_counts_as_paid_whichever_way_its_lines_and_refunds_arrive() {
+    let ordered_ms = 1_000 * ((UNIX_EPOCH.elapsed().unwrap().as_secs() - 10 * 86_400) | 1);
+    let shop = Shop { cluster: start_single_node(), ordered_ms };
+    let client = shop.cluster.client(0);
+
+    let order = |item: &str| json!({ "order_id": "A", "user_id": "ada", "lines": [{ "item_id": item, "paid": 40 }] });
+    assert_eq!(["s", "s", "m"].map(|item| shop.send(order(item))), ["added", "unchanged", "changed"]);
+    let invalid = json!({ "order_id": "A", "user_id": "ada", "lines": [{ "item_id": "l" }, { "item_id": "" }] });
+    assert_eq!(shop.send(invalid), "rejected");
+    let purchase = json!({
+        "user_id": "ada", "item_id": "m", "type": "purchase", "value": 40, "timestamp": ordered_ms + 900,
+        "context": { "order_id": "A" },
+    });
+    client.ingest(&[purchase]).unwrap();
+    for refund_id in ["r1", "r2", "r2"] {
+        let refunds = json!([{ "refund_id": refund_id, "item_id": "m", "amount": 5 }]);
+        shop.send(json!({ "order_id": "A", "user_id": "ada", "partial": true, "refunds": refunds }));
+    }
+    let refunds = json!([{ "refund_id": "r1", "item_id": "m" }]);
+    shop.send(json!({ "order_id": "never sent", "user_id": "ada", "refunds": refunds }));
+    let stored = must(client.get("/v1/users/ada/orders/A"));
+    assert_eq!(stored["lines"].as_array().map(Vec::len), Some(1), "{stored}");
+    assert_eq!((&stored["lines"][0]["item_id"], stored["refunds"].as_array().map(Vec::len)), (&json!("m"), Some(2)));
+    assert_eq!(client.get("/v1/users/ben/orders/A").unwrap().0, 404);
+    shop.assert_revenue(30.0);
+
+    // Two tables number the lines of one order differently, and its refund comes days later under a visitor.
+    shop.import("shop.csv", "order_id,line_id,user_id,item_id,price", &["B,1,ben,s,100"]);
+    shop.import("books.csv", "order_id,line_id,user_id,item_id,quantity,price", &["B,77,ben,s,1,100"]);
+    shop.assert_revenue(130.0);
+    let refund = json!({
+        "user_id": "publishable:v", "item_id": "s", "type": "refund", "value": 20, "context": { "order_id": "B" },
+    });
+    client.ingest(&[refund]).unwrap();
+    shop.assert_revenue(110.0);
+
+    // A line that the shop has deleted does not count by another source's copy.
+    shop.import("shop.csv", "order_id,line_id,user_id,item_id,price", &["C,2,cleo,s,7", "C,3,cleo,m,1"]);
+    let lines = json!([{ "line_id": "2", "item_id": "s", "paid": 7, "status": "removed" }]);
+    shop.send(json!({ "order_id": "C", "user_id": "cleo", "partial": true, "lines": lines }));
+    shop.assert_revenue(111.0);
+
+    let products = |sku: &str| json!([{ "sku": sku, "price": 50, "quantity": 2 }]);
+    let tracked =
+        |sku: &str, discount: u32| json!({ "order_id": "D", "discount": discount, "products": products(sku) });
+    shop.track("dan", "Order Updated", 0, json!({ "order_id": "abandoned", "products": products("s") }));
+    shop.track("dan", "Order Completed", 0, tracked("s", 20));
+    shop.assert_revenue(191.0);
+    shop.track("dan", "Order Updated", 1_000, tracked("m", 40));
+    shop.assert_revenue(171.0);
+    shop.track("dan", "Order Cancelled", 2_000, json!({ "order_id": "D" }));
+    shop.assert_revenue(111.0);
+    shop.track("dan", "Order Completed", 3_000, tracked("m", 40));
+    shop.assert_revenue(171.0);
+    shop.track("dan", "Order Refunded", 4_000, json!({ "order_id": "D", "total": 60 }));
+    shop.assert_revenue(111.0);
+
+    // A wrong file gives an order to another customer, in pence.
+    shop.import("shop.csv", "order_id,line_id,user_id,item_id,price", &["C,3,eve,m,100"]);
+    shop.assert_revenue(210.0);
+    let number = must(client.get("/v1/imports"))["imports"].as_array().unwrap().len();
+    shop.cluster.run_cli(&["imports", "undo", &number.to_string()]).unwrap();
+    shop.assert_revenue(111.0);
+    assert_eq!(["cleo", "eve"].map(|user| client.get(&format!("/v1/users/{user}/orders/C")).unwrap().0), [200, 404]);
 }

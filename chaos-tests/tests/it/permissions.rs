@@ -27,6 +27,9 @@ const MATRIX: &str = "
     DELETE /v1/users/{id}/events/{event_id}        | ingest personal-data
     IngestEvents                                   | ingest publishable token
     IngestEventColumns                             | ingest
+    POST /v1/orders                                | ingest
+    IngestOrders                                   | ingest
+    GET /v1/users/{id}/orders/{order_id}           | personal-data
     ListUserEvents                                 | personal-data
     GET /v1/users/{id}/export                      | personal-data
     ExportUser                                     | personal-data
@@ -222,6 +225,7 @@ const MATRIX: &str = "
     ListImports                                    | ingest catalog operate
     RecordImport                                   | ingest catalog operate
     UpdateConnector                                | ingest catalog operate
+    PrepareOrderImport                             | ingest
     ScanConnectorLines                             | ingest
     ImportEvents                                   |
     ImportUsers                                    | ingest

@@ -17,7 +17,7 @@ use docent_commands::import::sender::{BatchSender, ImportTarget};
 use docent_ingest::row::ImportRecord;
 use docent_ingest::stream::StreamReader;
 use docent_runtime::{Clock, Supervisor, SystemClock};
-use docent_types::schema::AttributeSchema;
+use docent_types::schema::Schema;
 use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::BorrowedMessage;
@@ -45,7 +45,7 @@ pub(super) struct GroupMember {
     consumer: KafkaConsumer,
     topics: Vec<String>,
     cluster: Arc<ClusterClient>,
-    attributes: watch::Receiver<AttributeSchema>,
+    schema: watch::Receiver<Schema>,
     dead_letters: DeadLetterSink,
     options: DeliveryOptions,
     report: Arc<ConnectorReport>,
@@ -70,7 +70,7 @@ impl GroupMember {
     pub(super) fn new(
         config: &KafkaConfig,
         cluster: Arc<ClusterClient>,
-        attributes: watch::Receiver<AttributeSchema>,
+        schema: watch::Receiver<Schema>,
         dead_letters: DeadLetterSink,
         options: DeliveryOptions,
         report: Arc<ConnectorReport>,
@@ -80,7 +80,7 @@ impl GroupMember {
         let consumer = config.client_config().create_with_context(context).map_err(client_creation_failed)?;
         let topics = config.topics.clone();
         let runtime = Handle::current();
-        Ok(GroupMember { consumer, topics, cluster, attributes, dead_letters, options, report, supervisor, runtime })
+        Ok(GroupMember { consumer, topics, cluster, schema, dead_letters, options, report, supervisor, runtime })
     }
 
     /// Joins the group, and stores the records of one assignment after the other until the connector is to stop.
@@ -216,7 +216,9 @@ impl GroupMember {
             if let Some(record) = record {
                 rewinds.record_read(record.topic(), record.partition());
                 if batch.record_count() == 0 {
-                    reader.set_attribute_schema(self.attributes.borrow().clone());
+                    let schema = self.schema.borrow();
+                    reader.set_attribute_schema(schema.attributes.clone());
+                    reader.set_order_settings(schema.orders.clone().unwrap_or_default());
                 }
                 batch.add(&record, reader, clock.now_ms());
             }

@@ -42,17 +42,19 @@ use docent_commands::cli::CommandFuture;
 use docent_commands::commands::connect::{KafkaArgs, RecordKind};
 use docent_commands::error::{CliError, Result, is_transient};
 use docent_commands::global_flags::GlobalFlags;
+use docent_commands::import::catalog_probe;
 use docent_commands::import::connector_health::{self, ConnectorHealthReporter};
 use docent_commands::import::sender::{BatchSender, ImportTarget};
 use docent_commands::metrics_server;
 use docent_commands::signals::ShutdownSignals;
-use docent_ingest::stream::{EntityStreamReader, EventStreamReader, StreamReader};
+use docent_ingest::stream::{EntityStreamReader, EventOrOrderReader, StreamReader};
 use docent_proto::v1;
+use docent_proto::v1::{Item, User};
 use docent_runtime::Supervisor;
 use docent_runtime::telemetry::{self, LogFormat, TelemetrySettings};
 use docent_types::Error;
 use docent_types::collection::DEFAULT_COLLECTION_NAME;
-use docent_types::schema::AttributeSchema;
+use docent_types::schema::Schema;
 use group_member::GroupMember;
 use group_names::{connector_name, has_reported};
 use group_start::{GroupStarter, StartedGroup};
@@ -82,13 +84,13 @@ pub fn run<'a>(flags: &'a GlobalFlags, args: &'a KafkaArgs) -> CommandFuture<'a>
 async fn run_connector(flags: &GlobalFlags, args: &KafkaArgs) -> Result<()> {
     let format = args.stream_format()?;
     match args.kind {
-        RecordKind::Events => run_with_reader(flags, args, EventStreamReader::new(format)?).await,
-        RecordKind::Items => run_with_reader(flags, args, EntityStreamReader::for_items(format)?).await,
-        RecordKind::Users => run_with_reader(flags, args, EntityStreamReader::for_users(format)?).await,
+        RecordKind::Events => run_with_reader(flags, args, EventOrOrderReader::new(format)?).await,
+        RecordKind::Items => run_with_reader(flags, args, EntityStreamReader::<Item>::new(format)?).await,
+        RecordKind::Users => run_with_reader(flags, args, EntityStreamReader::<User>::new(format)?).await,
     }
 }
 
-async fn run_with_reader<R>(flags: &GlobalFlags, args: &KafkaArgs, reader: R) -> Result<()>
+async fn run_with_reader<R>(flags: &GlobalFlags, args: &KafkaArgs, mut reader: R) -> Result<()>
 where
     R: StreamReader<Record: dry_run::Describe>,
     for<'a> ImportTarget<'a>: BatchSender<R::Record>,
@@ -114,7 +116,12 @@ where
         // Mistakes that concern Kafka are reported without waiting for the cluster.
         check_topics(args, offsets).await?;
         let mut dead_letters = DeadLetterSink::open(args, &config, report.clone())?;
-        let attributes = wait_for_cluster(&report, async || schema::fetch_attribute_types(&cluster).await).await?;
+        let schema = wait_for_cluster(&report, async || schema::fetch(&cluster).await?.into_schema()).await?;
+        if args.kind == RecordKind::Items {
+            reader.set_collection(
+                wait_for_cluster(&report, async || catalog_probe::sample_attributes(&cluster).await).await?,
+            );
+        }
         let placement = wait_for_cluster(&report, async || fetch_placement(&cluster).await).await?;
         dead_letters.collection = Some(placement.collection.clone()).filter(|name| name != DEFAULT_COLLECTION_NAME);
         let starter = GroupStarter {
@@ -129,9 +136,9 @@ where
             spawn_blocking(move || starter.start()).await.map_err(thread_failed)??;
         config = config.with_group(offsets.group());
         let monitor = start_monitor(args, offsets, report.clone(), supervisor.clone()).await?;
-        Ok::<_, CliError>((monitor, predecessor, dead_letters, attributes))
+        Ok::<_, CliError>((monitor, predecessor, dead_letters, schema))
     };
-    let (monitor, predecessor, dead_letters, attributes) = tokio::select! {
+    let (monitor, predecessor, dead_letters, schema) = tokio::select! {
         prepared = startup => prepared?,
         signal = signals.next() => return stopped_by_signal(args, signal),
     };
@@ -146,11 +153,11 @@ where
 
     tracing::info!("reading {} as group {}; bad records go to {dead_letters}", config.topics.join(", "), config.group);
     let options = DeliveryOptions { batch_size: args.batch, max_in_flight: args.parallel, replace: args.replace };
-    let (attributes_tx, attributes_rx) = watch::channel(attributes);
+    let (schema_tx, schema_rx) = watch::channel(schema);
     let member = GroupMember::new(
         &config,
         cluster.clone(),
-        attributes_rx,
+        schema_rx,
         dead_letters,
         options,
         report.clone(),
@@ -167,7 +174,7 @@ where
         end_reached = &mut monitoring => {
             stop(&supervisor, consuming, &mut signals).await.and(end_reached.map_err(thread_failed))
         }
-        never = follow_schema(&cluster, attributes_tx, &report) => match never {},
+        never = follow_schema(&cluster, schema_tx, &report) => match never {},
         never = report_health(&cluster, &config.group, predecessor, &report), if !args.until_end => match never {},
         signal = signals.next() => {
             tracing::info!("{signal} received; committing and leaving the group");
@@ -225,17 +232,13 @@ async fn wait_for_cluster<T>(report: &ConnectorReport, call: impl AsyncFn() -> R
     }
 }
 
-/// Keeps the attribute types up to date. The cluster leaves checking them to whoever imports items and users.
-async fn follow_schema(
-    cluster: &ClusterClient,
-    attributes: watch::Sender<AttributeSchema>,
-    report: &ConnectorReport,
-) -> Infallible {
+/// Keeps the schema up to date. The cluster leaves attribute types and the statuses of orders to whoever imports.
+async fn follow_schema(cluster: &ClusterClient, latest: watch::Sender<Schema>, report: &ConnectorReport) -> Infallible {
     loop {
         tokio::time::sleep(SCHEMA_INTERVAL).await;
-        match schema::fetch_attribute_types(cluster).await {
+        match schema::fetch(cluster).await.and_then(|spec| spec.into_schema()) {
             Ok(current) => {
-                attributes.send_replace(current);
+                latest.send_replace(current);
             }
             Err(error) => {
                 report.record_problem(ProblemSource::Cluster, "schema", &format!("cannot read the schema: {error}"));

@@ -9,9 +9,10 @@ use crate::ids;
 use serde_json::{Value, json};
 
 /// The lists whose entries have results of their own, as the name of a schema and of its field.
-const BATCHES: [(&str, &str); 4] = [
+const BATCHES: [(&str, &str); 5] = [
     ("IngestEventsRequest", "events"),
     ("IngestEventsRequest", "impressions"),
+    ("IngestOrdersRequest", "orders"),
     ("RecommendBatchRequest", "queries"),
     ("RecommendRowsRequest", "rows"),
 ];

@@ -268,6 +268,7 @@ fn path_parameters(path: &str) -> Vec<ParameterBuilder> {
             ("users", "id") | (_, "user") => (String::schema(), "Id of the user"),
             ("items", "id") | (_, "item") => (String::schema(), "Id of the item"),
             (_, "event_id") => (String::schema(), "Id of the event"),
+            (_, "order_id") => (String::schema(), "Number of the order"),
             (_, "key_id") => (String::schema(), "Id of the API key"),
             (_, "write_key") => (String::schema(), "A publishable key or a user token"),
             (_, "version") => (u64::schema(), "Version of the model"),
@@ -446,6 +447,8 @@ mod tests {
         assert_examples_parse::<ErrorResponse>();
         assert_examples_parse::<events::IngestEventsRequest>();
         assert_examples_parse::<events::IngestEventsResponse>();
+        assert_examples_parse::<crate::orders::IngestOrdersRequest>();
+        assert_examples_parse::<crate::orders::StoredOrder>();
         assert_examples_parse::<items::Item>();
         assert_examples_parse::<items::ItemChange>();
         assert_examples_parse::<users::User>();

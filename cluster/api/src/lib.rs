@@ -7,7 +7,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`operations`] | the table of operations: routes, gRPC methods, permissions |
-//! | [`events`], [`users`], [`items`], [`item_fields`], [`imports`] | stored data |
+//! | [`events`], [`orders`], [`users`], [`items`], [`item_fields`], [`imports`] | stored data |
 //! | [`uploads`] | importing a file through a node |
 //! | [`collector`] | the responses to Segment's and RudderStack's SDKs |
 //! | [`data_quality`] | warnings about the stored data |
@@ -75,6 +75,7 @@ mod list;
 pub mod model_uploads;
 pub mod models;
 pub mod operations;
+pub mod orders;
 pub mod overview;
 mod page_limit;
 mod path;

@@ -29,6 +29,7 @@ use crate::join_tokens::ListJoinTokensResponse;
 use crate::keys::{Caller, CreateKeyRequest, CreateKeyResponse, ListKeysResponse, RevokeKeyResponse};
 use crate::model_uploads::{ImportModelRequest, ModelChunk, ModelUpload, StartModelUploadRequest};
 use crate::models::{ActivateModelResponse, ListModelsResponse};
+use crate::orders::{IngestOrdersRequest, IngestOrdersResponse, StoredOrder};
 use crate::overview::Overview;
 use crate::permission::{PUBLIC, read, stream, write};
 use crate::purges::{DeleteUserResponse, ErasureReceipt, PurgeStatus};
@@ -93,6 +94,31 @@ operations! {
                 )
                 .body::<IngestEventsRequest>()
                 .returns::<IngestEventsResponse>("A result for each event"),
+        }
+        /// Stores a batch of orders, each of which counts once however often and in whichever way it arrives.
+        IngestOrders {
+            name: "ingest_orders",
+            permission: write(&[Ingest]),
+            rpcs: ["IngestOrders"],
+            PostOrders: post("/v1/orders", "post_orders")
+                .summary("Send orders")
+                .description(
+                    "Send an order again whenever it changes. Each order has its own result, and an invalid line \
+                     rejects its whole order. It is safe to repeat a request.",
+                )
+                .body::<IngestOrdersRequest>()
+                .returns::<IngestOrdersResponse>("A result for each order"),
+        }
+        /// Reads the lines and refunds of one of a user's orders.
+        GetOrder {
+            name: "get_order",
+            permission: read(&[PersonalData]).audit_personal(),
+            rpcs: [],
+            GetOrder: get("/v1/users/{id}/orders/{order_id}", "get_order")
+                .summary("Read an order")
+                .description("A guest's order is that of the user `session:ORDER_ID`.")
+                .returns::<StoredOrder>("The order")
+                .error(NotFound, "The user has no such order"),
         }
         /// Lists a user's events in an arbitrary but stable order.
         ListUserEvents {
@@ -1273,6 +1299,8 @@ operations! {
             permission: write(&[Ingest, Catalog, Operate]),
             rpcs: ["UpdateConnector"],
         }
+        /// Tells an import of orders whether clicks wait for credit and, with `export_items`, reads its items.
+        PrepareOrderImport { name: "prepare_order_import", permission: read(&[Ingest]), rpcs: ["PrepareOrderImport"], }
         /// Streams the keys of the lines that a database connector has stored, and removes the named ones.
         ScanConnectorLines {
             name: "scan_connector_lines",

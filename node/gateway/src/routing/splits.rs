@@ -96,6 +96,7 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
         ShardRequest::WriteItems { shard, command } => (shard, owner_of_item_command(view, command)?),
         ShardRequest::GetUser { shard, user_id }
         | ShardRequest::GetUserProfile { shard, user_id }
+        | ShardRequest::ReadReplaced { shard, user_id }
         | ShardRequest::UserEvents { shard, user_id, .. }
         | ShardRequest::ExportUser { shard, user_id, .. }
         | ShardRequest::UserState { shard, user_id, .. }
@@ -134,6 +135,7 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         | UserCommand::ReplaceEvents { events } => events.iter().map(|event| &event.user_id).collect(),
         UserCommand::AppendEvents { events, .. } => events.user_ids().collect(),
         UserCommand::UndoEvents { events } => events.iter().map(|(user_id, _)| user_id).collect(),
+        UserCommand::WriteOrders(orders) => orders.iter().map(|order| &order.owner).collect(),
         UserCommand::PutProfiles { profiles } => profiles.iter().map(|profile| &profile.user_id).collect(),
         UserCommand::ImportUsers { users, .. } => users.iter().map(|user| &user.user_id).collect(),
         UserCommand::PutVectors { rows, .. } => rows.iter().map(|row| &row.user_id).collect(),
@@ -167,6 +169,8 @@ fn owner_of_user_command(view: &MetadataView, command: &UserCommand) -> Option<S
         | UserCommand::RemoveVectors { .. }
         | UserCommand::KeepResults { .. }
         | UserCommand::RegisterOrders(_)
+        | UserCommand::CorrectErasedOrders(_)
+        | UserCommand::RestoreReplaced { .. }
         | UserCommand::MarkPurge { .. }
         | UserCommand::StoreReceipt { .. }
         | UserCommand::Split(_) => return None,

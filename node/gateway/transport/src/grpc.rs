@@ -93,6 +93,10 @@ impl Docent for GrpcService {
         to_grpc_response(result, convert::encode_ingest_response)
     }
 
+    async fn ingest_orders(&self, request: v1::IngestOrdersRequest) -> GrpcResult<v1::IngestOrdersResponse> {
+        self.gateway.events().ingest_orders(request.orders, request.dry_run).await.map_err(to_status)
+    }
+
     async fn import_events(&self, request: v1::IngestEventsRequest) -> GrpcResult<v1::IngestEventsResponse> {
         if !request.impressions.is_empty() {
             return Err(to_status(Error::invalid("impressions", "an export has only events; use IngestEvents")));
@@ -636,6 +640,13 @@ impl Docent for GrpcService {
     ) -> GrpcResult<GrpcStream<v1::ConnectorLinePage>> {
         let result = self.gateway.imports().scan_connector_lines(request.connector_id, request.removed_keys).await;
         to_grpc_stream(result, |lines| v1::ConnectorLinePage { lines })
+    }
+
+    async fn prepare_order_import(
+        &self,
+        request: v1::PrepareOrderImportRequest,
+    ) -> GrpcResult<v1::PrepareOrderImportResponse> {
+        self.gateway.imports().prepare_order_import(request).await.map_err(to_status)
     }
 
     async fn list_imports(&self, _: v1::ListImportsRequest) -> GrpcResult<v1::ListImportsResponse> {

@@ -11,6 +11,7 @@ use docent_gateway::data::events::orders::{ADDED, CHANGED};
 use docent_types::event::Event;
 use docent_types::id::user_or_visitor;
 use docent_types::{Result, UserId};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl CollectorHandlers<'_> {
@@ -18,18 +19,35 @@ impl CollectorHandlers<'_> {
     pub(super) async fn store_orders(self, calls: Vec<TrackedEvent>, unused: &mut UnusedCounts) -> Result<u64> {
         let mut stored_count = 0;
         let mut batch = Vec::new();
+        let mut users_by_order = BTreeMap::new();
         for call in calls {
-            // A checkout also updates orders that are never completed, and a shop those that it has cancelled.
-            if call.order_call == Some(OrderCall::Updated) {
+            let is_update = call.order_call == Some(OrderCall::Updated);
+            // Only an order that is stored can be found under another user.
+            let buyer = users_by_order.insert(call.shared.session_id.clone(), call.user_id().to_owned());
+            let has_other_user = buyer.is_some_and(|buyer| buyer != call.user_id());
+            if is_update || (has_other_user && call.order_call != Some(OrderCall::Completed)) {
                 stored_count += self.write_orders(&std::mem::take(&mut batch), unused).await?;
-                if !self.read_order(&call).await?.iter().any(|event| counts(event) && !is_refund(event)) {
-                    unused.for_message(call.message_index).add(UnusedReason::UnknownOrder);
-                    continue;
-                }
+            }
+            // A checkout also updates orders that are never completed, and a shop those that it has cancelled.
+            if is_update && !self.is_completed(&call).await? {
+                unused.for_message(call.message_index).add(UnusedReason::UnknownOrder);
+                continue;
             }
             batch.push(call);
         }
         Ok(stored_count + self.write_orders(&batch, unused).await?)
+    }
+
+    /// Returns true if the call's user has its order as a sale, or another user has it.
+    async fn is_completed(self, call: &TrackedEvent) -> Result<bool> {
+        let mut lines = self.read_order(call).await?;
+        lines.retain(|event| counts(event) && is_line(event));
+        if !lines.is_empty() {
+            return Ok(!lines.iter().all(is_refund));
+        }
+        let order = call.to_order(self.gateway.arrival_ms(), String::new);
+        let preview = EventIngester::new(self.gateway).ingest_admitted_orders(vec![order], true).await?;
+        Ok(preview.results.iter().all(|result| result.outcome != ADDED))
     }
 
     async fn write_orders(self, mut calls: &[TrackedEvent], unused: &mut UnusedCounts) -> Result<u64> {

@@ -175,15 +175,22 @@ impl TrackedEvent {
                 order.refunds.extend(self.items.is_empty().then(|| cancellation(OrderStatus::Cancelled)));
             }
             Some(OrderCall::Refunded) => {
-                let refund = v1::OrderRefund {
-                    refund_id: format!("message {}", event_id.clone().unwrap_or_else(new_id)),
-                    amount: self.refunded_amount.filter(|amount| *amount > 0.0).map(|amount| amount as f32),
+                let message_id = event_id.clone().unwrap_or_else(new_id);
+                let refund = |list_number: Option<u32>, item_id: &str, amount| v1::OrderRefund {
+                    event_id: list_number.map_or_else(|| message_id.clone(), |number| format!("{message_id}:{number}")),
+                    item_id: item_id.to_owned(),
+                    amount,
                     time_ms: order.time_ms,
+                    context: self.shared.context.clone(),
                     ..v1::OrderRefund::default()
                 };
-                let of_items =
-                    lines.map(|line| v1::OrderRefund { item_id: line.item_id, amount: line.paid, ..refund.clone() });
-                order.refunds = if self.items.is_empty() { vec![refund] } else { of_items.collect() };
+                let mut refunds =
+                    Vec::from_iter(self.items.iter().map(|item| refund(item.list_number, &item.item_id, item.value)));
+                if refunds.is_empty() {
+                    let amount = self.refunded_amount.filter(|amount| *amount > 0.0);
+                    refunds.push(refund(Some(1), "", amount.map(|amount| amount as f32)));
+                }
+                order.refunds = refunds;
             }
         }
         order

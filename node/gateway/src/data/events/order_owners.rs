@@ -33,8 +33,10 @@ const MAX_REPORT_SEARCH_WAIT: Duration = Duration::from_millis(500);
 const MAX_REPORT_REGISTRATION_WAIT: Duration = Duration::from_millis(250);
 /// With more holders than this in the window, a number repeats so often that only a precise time identifies an order.
 const MAX_NEARBY_HOLDERS: usize = 6;
-/// How long before a refund that lacks its order's time the order is searched under other users, in seconds.
-const MAX_LOOKBACK_S: u64 = 30 * 86_400;
+/// How long before a change that lacks its order's time the order is searched under other users, in seconds. Events
+/// look less far, because a batch may have thousands of refunds.
+const ORDER_LOOKBACK_S: u64 = 400 * 86_400;
+const EVENT_LOOKBACK_S: u64 = 45 * 86_400;
 
 /// Says that a user has an order. It is what a typed order and the events of one have in common.
 pub(super) struct OrderClaim<'a> {
@@ -47,8 +49,8 @@ pub(super) struct OrderClaim<'a> {
     replaces: bool,
     /// False for events that only need their hint, such as those of an export.
     needs_search: bool,
-    /// The time in seconds of a refund or another change that does not say when its order was placed.
-    follows_order_until_s: Option<u64>,
+    /// For a refund or another change that lacks its order's time, the earliest and the latest one, in seconds.
+    lookback_s: Option<(u64, u64)>,
     lines: Vec<ClaimedLine<'a>>,
 }
 
@@ -105,7 +107,8 @@ impl<'a> OrderClaim<'a> {
             changed_ms: order.changed_ms,
             replaces: !order.is_report || order.extent == Extent::Whole,
             needs_search: true,
-            follows_order_until_s: (is_undated && (order.is_report || order.lines.is_empty())).then_some(time_s),
+            lookback_s: (is_undated && (order.is_report || order.lines.is_empty()))
+                .then_some((time_s.saturating_sub(ORDER_LOOKBACK_S), time_s)),
             lines: lines.chain(refunds).collect(),
         })
     }
@@ -126,7 +129,7 @@ impl<'a> OrderClaim<'a> {
             // The session of any other event may be a visit.
             needs_search: (should_replace && event.is_line_state() && !event.is_line_removal())
                 || (order.is_report && event.import.is_none()),
-            follows_order_until_s: is_refund.then_some(order.ordered_s),
+            lookback_s: is_refund.then_some((order.ordered_s.saturating_sub(EVENT_LOOKBACK_S), order.ordered_s)),
             lines: vec![ClaimedLine { event_id: &event.event_id, item_id }],
         })
     }
@@ -134,9 +137,10 @@ impl<'a> OrderClaim<'a> {
     /// Returns the times around which the directory is searched.
     fn searched_orders(&self) -> impl Iterator<Item = NamedOrder<'a>> {
         let order = self.order;
-        let earlier_times = self.follows_order_until_s.into_iter().flat_map(|until_s| {
-            (until_s.saturating_sub(MAX_LOOKBACK_S)..=until_s).rev().step_by(2 * REPORT_WINDOW_S as usize)
-        });
+        let earlier_times = self
+            .lookback_s
+            .into_iter()
+            .flat_map(|(from_s, until_s)| (from_s..=until_s).rev().step_by(2 * REPORT_WINDOW_S as usize));
         let times = std::iter::once(order.ordered_s).chain(earlier_times);
         let needs_search = self.needs_search;
         times.filter(move |_| needs_search).map(move |ordered_s| NamedOrder { ordered_s, ..order })
@@ -173,7 +177,7 @@ impl LocatedClaim<'_> {
         if hints.len() > MAX_MATCHES || holders.iter().all(|holder| *holder == own.holder) {
             return reads;
         }
-        let follows_order = self.claim.follows_order_until_s.is_some();
+        let follows_order = self.claim.lookback_s.is_some();
         for hint in hints.into_iter().chain([&self.hint]) {
             let read = self.read_at(hint.location, held);
             // A batch that has a number under two users has two orders.
@@ -457,7 +461,7 @@ fn group_events(events: &[(usize, Event)], policy: AppendPolicy) -> (Vec<OrderCl
     for (position, (_, event)) in events.iter().enumerate() {
         let Some(mut claim) = OrderClaim::from_event(event, policy == AppendPolicy::Replace) else { continue };
         claim.needs_search &= policy != AppendPolicy::FromExport;
-        let key = (claim.order, claim.owner, claim.store, claim.needs_search, claim.follows_order_until_s);
+        let key = (claim.order, claim.owner, claim.store, claim.needs_search, claim.lookback_s);
         let index = *indexes_by_order.entry(key).or_insert(claims.len());
         claim_indexes.insert(position, index);
         match claims.get_mut(index) {

@@ -86,10 +86,28 @@ pub(super) fn encode_ingest_response(response: IngestResponse) -> v1::IngestEven
 }
 
 pub(super) fn encode_undo_progress(progress: UndoImportProgress) -> v1::UndoImportProgress {
-    let UndoCounts { deleted_events, deleted_items, reverted_items, changed_items, expired_items } = progress.counts;
+    let UndoCounts {
+        deleted_events,
+        restored_events,
+        restored_orders,
+        kept_events,
+        deleted_items,
+        reverted_items,
+        changed_items,
+        expired_items,
+    } = progress.counts;
     v1::UndoImportProgress {
         next_cursor: progress.next_cursor.unwrap_or_default(),
-        counts: Some(v1::UndoCounts { deleted_events, deleted_items, reverted_items, changed_items, expired_items }),
+        counts: Some(v1::UndoCounts {
+            deleted_events,
+            restored_events,
+            restored_orders,
+            kept_events,
+            deleted_items,
+            reverted_items,
+            changed_items,
+            expired_items,
+        }),
         notes: progress.notes,
     }
 }

@@ -105,7 +105,7 @@ impl<'a> OwnerQuestion<'a> {
         let ownership = if !has_moved_on && !erased_holders.is_empty() {
             copies.retain(|copy| copy.owner_kind != OwnerKind::Customer);
             Ownership::Erased(erased_holders)
-        } else if self.claim.follows_order_until_s.is_some() {
+        } else if self.claim.lookback_s.is_some() {
             let latest = copies.drain(..).max_by_key(|copy| (copy.user_id == claimant, copy.ordered_s));
             let other = latest.filter(|copy| copy.user_id != claimant);
             other.map_or(Ownership::Stays, |copy| Ownership::Other(copy.user_id.clone()))
@@ -161,7 +161,7 @@ impl<'a> OwnerQuestion<'a> {
             let has_date = time == TimeMatch::Day && self.is_from_file && claim.order.ordered_s > 0;
             return claim.replaces && (time == TimeMatch::Second || has_date) && shares_line && !is_in_same_file;
         }
-        if claim.follows_order_until_s.is_some() {
+        if claim.lookback_s.is_some() {
             return shares_item || claim.replaces || claim.lines.iter().all(|line| line.item_id.is_none());
         }
         if claim.order.is_report || copy.is_report {
@@ -187,7 +187,7 @@ impl<'a> OwnerQuestion<'a> {
             let may_have_event = erasure.has_event || !erasure.lists_all_events;
             return claim.replaces && time == TimeMatch::Second && may_have_event && !is_stored;
         }
-        let is_reported = claim.order.is_report != erasure.is_report || claim.follows_order_until_s.is_some();
+        let is_reported = claim.order.is_report != erasure.is_report || claim.lookback_s.is_some();
         (erasure.has_event && time != TimeMatch::Differs) || (!is_stored && (time > TimeMatch::Day || is_reported))
     }
 }

@@ -12,6 +12,7 @@ use docent_types::connector_mark::ConnectorMark;
 use docent_types::currency::CurrencyCode;
 use docent_types::event::{validate_attributes, validate_name, validate_position, validate_timestamp};
 use docent_types::event_source::BROWSER_SOURCE;
+use docent_types::experiment::SESSION_IS_ORDER;
 use docent_types::guest::is_placeholder_id;
 use docent_types::id::SESSION_USER_PREFIX;
 use docent_types::legacy::reserved_keys::is_reserved_key;
@@ -209,11 +210,15 @@ impl<'a> OrderConverter<'a> {
         })
     }
 
-    fn convert_refund(&mut self, refund: v1::OrderRefund, scope: &mut OrderScope<'_>) -> Result<Refund> {
+    fn convert_refund(&mut self, mut refund: v1::OrderRefund, scope: &mut OrderScope<'_>) -> Result<Refund> {
         let key = line_key(&refund.event_id, &refund.refund_id);
         let event_id = match absent_if_empty(refund.event_id) {
             Some(event_id) => event_id,
-            None => scope.derive_id(["refund", &refund.refund_id, &refund.item_id])?,
+            None => {
+                // Unlike a credit note in a file, it certainly names its order, and must not refund another one.
+                refund.context.insert(SESSION_IS_ORDER.0.to_owned(), SESSION_IS_ORDER.1.to_owned());
+                scope.derive_id(["refund", &refund.refund_id, &refund.item_id])?
+            }
         };
         Ok(Refund {
             event_id: self.pseudonymize(&event_id)?,

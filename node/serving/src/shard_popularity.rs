@@ -106,8 +106,12 @@ impl LatestCounts {
             && self.counts.first_skipped_ms.is_none_or(|time_ms| time_ms > input.layout.latest_event_ms())
             // Exposure and the goals of stores decay by whole days.
             && (previous.layout.day() == input.layout.day() || !self.counts.has_decayed_counts())
-            && baseline.applied_index >= changed.incomplete_through
-            && changed.by_user.len() as u64 <= self.max_updated_users()
+            && self.can_reread(baseline, changed)
+    }
+
+    /// Returns true if all users who have changed since `baseline` are known, and are few enough for an update.
+    fn can_reread(&self, baseline: &CountBaseline, changed: &ChangedUsers) -> bool {
+        baseline.applied_index >= changed.incomplete_through && changed.by_user.len() as u64 <= self.max_updated_users()
     }
 
     fn max_updated_users(&self) -> u64 {
@@ -310,15 +314,18 @@ impl ShardPopularity {
         }
     }
 
-    /// Drops the baseline if this replica is not the one that counts, or has not counted for long. `now` is monotonic.
+    /// Drops the baseline if this replica is not the one that counts, has not counted for long, or needs a full scan
+    /// anyway. During an import, each baseline would keep another version of the store's files. `now` is monotonic.
     pub fn release_unused_baseline(&self, is_counting: bool, now: Duration) {
         let mut latest = self.latest.lock();
-        let is_old = latest.baseline.as_ref().is_some_and(|baseline| now > baseline.taken_at + MAX_BASELINE_AGE);
-        if is_counting && !is_old {
+        let mut changed = self.changed_users.lock();
+        let is_useless = latest.baseline.as_ref().is_some_and(|baseline| {
+            now > baseline.taken_at + MAX_BASELINE_AGE || !latest.can_reread(baseline, &changed)
+        });
+        if is_counting && !is_useless {
             return;
         }
         latest.baseline = None;
-        let mut changed = self.changed_users.lock();
         changed.is_tracking = false;
         changed.forget();
     }

@@ -221,6 +221,19 @@ fn a_full_scan_follows_whenever_an_update_could_be_wrong_or_slower() {
 }
 
 #[test]
+fn a_baseline_is_released_once_no_update_can_use_it() {
+    let mut shard = TestShard::counted();
+    for (user_count, is_kept) in [(1, true), (2 * MIN_UPDATED_USERS, false)] {
+        for number in 0..user_count {
+            shard.like(user(number));
+        }
+        shard.popularity.release_unused_baseline(true, Duration::ZERO);
+        assert_eq!(shard.popularity.latest.lock().baseline.is_some(), is_kept);
+    }
+    assert_eq!(shard.count(), CountMethod::FullScan);
+}
+
+#[test]
 fn what_a_wrong_clock_has_dated_counts_only_once_its_time_is_near() {
     let mut shard = TestShard::counted();
     shard.now_ms = START_MS + 100 * HOUR_MS;

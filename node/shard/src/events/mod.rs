@@ -23,7 +23,7 @@ mod scan;
 
 pub(crate) use blocks::{StoredAs, block_key, parse_suffix};
 pub(crate) use editor::{EventEditor, EventSlot, Placement};
-pub(crate) use scan::EventMerger;
+pub(crate) use scan::{EventMerger, EventScan, scan_with_blocks, user_id_in_prefix};
 pub use scan::{EventRun, Scanned, scan_with_events};
 
 use crate::layout::key::{self, RecordKind};

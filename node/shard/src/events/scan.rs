@@ -47,7 +47,7 @@ impl EventRun<'_> {
     }
 
     pub fn user_id(&self) -> Result<UserId> {
-        check_stored_id(UserId::new(key::split_id(self.user_key()?.suffix)?.0))
+        user_id_in_prefix(self.user_prefix)
     }
 
     /// Returns the events as blocks, each with its last id.
@@ -60,6 +60,15 @@ impl EventRun<'_> {
     }
 }
 
+/// Returns the user whose events have keys with this prefix.
+pub(crate) fn user_id_in_prefix(user_prefix: &[u8]) -> Result<UserId> {
+    let parsed = key::parse(user_prefix).ok_or_else(key::malformed_key)?;
+    check_stored_id(UserId::new(key::split_id(parsed.suffix)?.0))
+}
+
+/// [`scan_with_events`] or [`scan_with_blocks`].
+pub(crate) type EventScan = fn(&dyn StateView, &[u8], Option<&[u8]>, Visitor<'_>) -> Result<()>;
+
 type Flow = Result<ControlFlow<()>>;
 type Visitor<'v> = &'v mut dyn FnMut(Scanned<'_>) -> Flow;
 
@@ -69,7 +78,16 @@ type Visitor<'v> = &'v mut dyn FnMut(Scanned<'_>) -> Flow;
 /// # Errors
 /// Fails if the store cannot be read, a record is corrupt, or `visit` fails.
 pub fn scan_with_events(view: &dyn StateView, from: &[u8], to: Option<&[u8]>, visit: Visitor<'_>) -> Result<()> {
-    let mut merger = EventMerger::new(view, from);
+    scan_merged(EventMerger::new(view, from), to, visit)
+}
+
+/// Like [`scan_with_events`], but a block that needs no merging is not decoded, and comes as a [`Scanned::Record`].
+pub(crate) fn scan_with_blocks(view: &dyn StateView, from: &[u8], to: Option<&[u8]>, visit: Visitor<'_>) -> Result<()> {
+    scan_merged(EventMerger { decodes_all_blocks: false, ..EventMerger::new(view, from) }, to, visit)
+}
+
+fn scan_merged(mut merger: EventMerger<'_>, to: Option<&[u8]>, visit: Visitor<'_>) -> Result<()> {
+    let EventMerger { view, from, .. } = merger;
     let mut start = Some(from.to_vec());
     let mut is_stopped = false;
     while let Some(start_key) = start.take() {
@@ -94,6 +112,7 @@ pub fn scan_with_events(view: &dyn StateView, from: &[u8], to: Option<&[u8]>, vi
 pub(crate) struct EventMerger<'a> {
     view: &'a dyn StateView,
     from: &'a [u8],
+    decodes_all_blocks: bool,
     /// That of the current user, or empty.
     user_prefix: Vec<u8>,
     has_visited_user: bool,
@@ -109,6 +128,7 @@ impl<'a> EventMerger<'a> {
         EventMerger {
             view,
             from,
+            decodes_all_blocks: true,
             user_prefix: Vec::new(),
             has_visited_user: false,
             first_id: Vec::new(),
@@ -144,6 +164,9 @@ impl<'a> EventMerger<'a> {
         match parse_suffix(&record_key[self.user_prefix.len()..]) {
             StoredAs::Single { event_id } => self.add_single(event_id, value, visit),
             _ if self.is_passed_block(record_key) => Ok(ControlFlow::Continue(())),
+            _ if !self.decodes_all_blocks && self.singles.is_empty() && self.first_id.is_empty() => {
+                visit(Scanned::Record { key: record_key, value })
+            }
             _ => self.visit_run(Some(value), None, visit),
         }
     }

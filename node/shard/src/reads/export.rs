@@ -1,7 +1,9 @@
 //! Reads users and pages of events as they are stored, for exports and for the API.
 
 use crate::events::fold_state::read_fold_state;
-use crate::events::{EventRun, Scanned, scan_with_events};
+use crate::events::{
+    EventScan, Scanned, scan_with_blocks, scan_with_events, split_event_key, stored_event_count, user_id_in_prefix,
+};
 use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{UserRecord, check_stored_id, decode};
 use crate::state::view::StateView;
@@ -10,6 +12,7 @@ use crate::writes::import_slots;
 use docent_placement::impressions::for_each_event_by_id;
 use docent_types::append::BlockBytes;
 use docent_types::event::Event;
+use docent_types::event_block::EventBlock;
 use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::legacy::reserved_keys::context_bytes;
 use docent_types::packed_impressions::packed_record_id;
@@ -162,17 +165,23 @@ pub fn export_event_blocks(
 ) -> Result<BlockPage> {
     let mut blocks = Vec::new();
     let mut page_bytes = 0;
-    let next = scan_runs(view, &mut (slots.first..slots.end), after, &mut |run| {
-        let user_id = run.user_id()?;
-        for (last_id, block) in run.blocks() {
-            page_bytes += user_id.as_str().len() + block.len();
-            blocks.push((user_id.clone(), BlockBytes(block.into_owned())));
-            if page_bytes >= max_bytes {
-                return Ok(Some(last_id.to_owned()));
-            }
+    let mut add_block = |user_prefix: &[u8], block: &[u8]| {
+        let user_id = user_id_in_prefix(user_prefix)?;
+        page_bytes += user_id.as_str().len() + block.len();
+        blocks.push((user_id, BlockBytes(block.to_vec())));
+        if page_bytes < max_bytes {
+            return Ok(None);
         }
-        Ok(None)
-    })?;
+        Ok(EventBlock::decode(block)?.ids().last().map(|last_id| key::event(user_prefix, last_id)))
+    };
+    let next =
+        scan_slots(view, &mut (slots.first..slots.end), after, scan_with_blocks, &mut |scanned| match scanned {
+            Scanned::Record { value, .. } if stored_event_count(value)? == 0 => Ok(None),
+            Scanned::Record { key, value } => add_block(split_event_key(key).ok_or_else(key::malformed_key)?.0, value),
+            Scanned::Events(run) => {
+                run.blocks().iter().find_map(|(_, block)| add_block(run.user_prefix, block).transpose()).transpose()
+            }
+        })?;
     Ok(BlockPage { blocks, next })
 }
 
@@ -186,7 +195,8 @@ fn export_selected(
     let mut events = Vec::new();
     let mut page_bytes = 0;
     let mut skipped_count = 0;
-    let next = scan_runs(view, slots, after, &mut |run| {
+    let next = scan_slots(view, slots, after, scan_with_events, &mut |scanned| {
+        let Scanned::Events(run) = scanned else { return Ok(None) };
         let user_id = run.user_id()?;
         for record in run.records {
             for_each_event_by_id(record, |event| {
@@ -199,7 +209,7 @@ fn export_selected(
                 Ok(())
             })?;
             if page_bytes >= max_bytes || skipped_count >= MAX_SKIPPED_EVENTS {
-                return Ok(Some(record.event_id.to_owned()));
+                return Ok(Some(key::event(run.user_prefix, record.event_id)));
             }
         }
         Ok(None)
@@ -207,12 +217,13 @@ fn export_selected(
     Ok(EventPage { events, next })
 }
 
-/// Visits the events after the cursor, until `visit` returns the id of the last one that it has taken.
-fn scan_runs(
+/// Visits the events after the cursor, until `visit` returns the key of the last one that it has taken.
+fn scan_slots(
     view: &dyn StateView,
     slots: &mut dyn Iterator<Item = u16>,
     after: Option<&ExportCursor>,
-    visit: &mut dyn FnMut(&EventRun<'_>) -> Result<Option<String>>,
+    scan: EventScan,
+    visit: &mut dyn FnMut(Scanned<'_>) -> Result<Option<Vec<u8>>>,
 ) -> Result<Option<ExportCursor>> {
     let mut next = None;
     for slot in slots.filter(|slot| after.is_none_or(|cursor| cursor.slot <= *slot)) {
@@ -221,9 +232,8 @@ fn scan_runs(
             Some(cursor) if cursor.slot == slot => key::next_key(&cursor.last_key),
             _ => prefix.clone(),
         };
-        scan_with_events(view, &from, key::successor(&prefix).as_deref(), &mut |scanned| {
-            let Scanned::Events(run) = scanned else { return Ok(ControlFlow::Continue(())) };
-            next = visit(&run)?.map(|last_id| ExportCursor { slot, last_key: key::event(run.user_prefix, &last_id) });
+        scan(view, &from, key::successor(&prefix).as_deref(), &mut |scanned| {
+            next = visit(scanned)?.map(|last_key| ExportCursor { slot, last_key });
             Ok(if next.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
         if next.is_some() {

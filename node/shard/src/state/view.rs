@@ -134,6 +134,19 @@ impl<'v> Transaction<'v> {
         Ok(())
     }
 
+    /// Adds a key to the prefetched ones, unless there are none or many.
+    pub(crate) fn prefetch_also(&mut self, key: Vec<u8>) -> Result<()> {
+        /// Every read searches them.
+        const MAX_PREFETCHED: usize = 8;
+        if (1..MAX_PREFETCHED).contains(&self.prefetched.len())
+            && self.prefetched.iter().all(|(known, _)| *known != key)
+        {
+            let value = self.base.get(&key)?;
+            self.prefetched.push((key, value));
+        }
+        Ok(())
+    }
+
     /// Returns the writes made so far.
     pub fn batch(&self) -> &WriteBatch {
         &self.batch

@@ -28,6 +28,7 @@ pub(crate) fn read(view: &dyn StateView, keyspace: Keyspace, import: u32) -> Res
 }
 
 pub(crate) fn mark(tx: &mut Transaction<'_>, keyspace: Keyspace, import: u32, slot: Slot) -> Result<()> {
+    tx.prefetch_also(key::import_slots(keyspace, import))?;
     let slots = read(tx, keyspace, import)?;
     if !slots.contains(slot) {
         let mut bytes = slots.0.to_vec();

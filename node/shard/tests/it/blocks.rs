@@ -1,12 +1,13 @@
 //! Compares a shard that writes blocks with a plain map of events, under random commands.
 
 use crate::support::{ALL_SLOTS, apply_users, hasher, user_id, user_shard};
+use docent_placement::impressions::for_each_event_by_id;
 use docent_placement::split::halves;
 use docent_shard::layout::key;
 use docent_shard::lifecycle::digest::compute_digest;
 use docent_shard::lifecycle::restore::read_backup_page;
 use docent_shard::lifecycle::split::ChildRecordReader;
-use docent_shard::reads::export::{export_events, export_import};
+use docent_shard::reads::export::{export_event_blocks, export_events, export_import};
 use docent_shard::state::view::ScanVisitor;
 use docent_shard::users::folding::{FoldCursor, find_fold, read_fold_state};
 use docent_shard::{InMemoryView, StateView, Transaction, WriteBatch};
@@ -14,6 +15,8 @@ use docent_types::append::{AppendPolicy, FoldStep};
 use docent_types::backup::RestoreId;
 use docent_types::command::{EventSelector, RestoreChunk, RestoreEnd, RestoreOutcome, UserCommand, UserOutcome};
 use docent_types::event::{Event, EventOutcome};
+use docent_types::event_block::EventBlock;
+use docent_types::event_record::EventRecord;
 use docent_types::merge::{MergeLink, MergeStep};
 use docent_types::retention::{EventRetention, ExpiryPass, ExpiryProgress};
 use docent_types::{DAY_MS, EventId, ItemId, Keyspace, Result, UserId};
@@ -298,6 +301,25 @@ impl Harness {
         }
     }
 
+    fn export_blocks(&self) -> BTreeMap<UserId, Vec<Event>> {
+        let mut exported: BTreeMap<UserId, Vec<Event>> = BTreeMap::new();
+        let mut cursor = None;
+        loop {
+            let page = export_event_blocks(&self.state, ALL_SLOTS, cursor.as_ref(), 3_000).unwrap();
+            for (user_id, block) in page.blocks {
+                let events = exported.entry(user_id.clone()).or_default();
+                for record in EventBlock::decode(&block.0).unwrap().events() {
+                    let add = |event: &EventRecord<'_>| event.to_event(user_id.clone()).map(|event| events.push(event));
+                    for_each_event_by_id(&record.unwrap(), add).unwrap();
+                }
+            }
+            cursor = page.next;
+            if cursor.is_none() {
+                return exported;
+            }
+        }
+    }
+
     fn check(&self) {
         let shard = user_shard();
         let mut exported: BTreeMap<UserId, Vec<Event>> = BTreeMap::new();
@@ -312,6 +334,7 @@ impl Harness {
                 break;
             }
         }
+        assert_eq!(self.export_blocks(), exported);
         for user_id in (0..4).map(user_id) {
             let expected = self.events.get(&user_id).cloned().unwrap_or_default();
             assert!(exported.remove(&user_id).unwrap_or_default().iter().eq(expected.values()), "{user_id:?}");

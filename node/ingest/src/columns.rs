@@ -1,151 +1,57 @@
 //! Maps the columns of a delimited file to fields, using the header, common synonyms and `--map`.
 
 use crate::error::{IngestError, Result};
-use crate::messages;
+use crate::{messages, names};
+pub(crate) use crate::names::{normalize_name, strip_type_suffix};
 use crate::records::{QuoteStyle, read_quoted};
 use crate::row::RejectReason;
+use crate::table::cell_content;
 use std::collections::BTreeMap;
 
-/// A field's name and the groups of column names that map to it, in order of preference.
-///
-/// The names are normalized: lower case, without `_`, `-`, `.` and spaces.
-pub type FieldSynonyms = (&'static str, &'static [&'static [&'static str]]);
+/// A field's name, and the lists of [`names`] that map a column to it, in order of preference.
+pub type FieldSynonyms = (&'static str, &'static [&'static str]);
 
-/// Common column names for the user id.
-const USER_ID_SYNONYMS: &[&str] = &[
-    "userid",
-    "user",
-    "uid",
-    "customerid",
-    "visitorid",
-    "clientid",
-    "accountid",
-    "memberid",
-    "reviewerid",
-    "userkey",
-    "customer",
-    "visitor",
-];
-/// Common column names for the item id.
-const ITEM_ID_SYNONYMS: &[&str] = &[
-    "itemid",
-    "item",
-    "iid",
-    "movieid",
-    "productid",
-    "articleid",
-    "trackid",
-    "parentasin",
-    "asin",
-    "sku",
-    "isbn",
-    "bookid",
-    "songid",
-    "artistid",
-    "businessid",
-    "venueid",
-    "gameid",
-    "newsid",
-    "videoid",
-    "contentid",
-    "product",
-    "itemkey",
-];
-/// Common column names for the time of an event.
-const TIMESTAMP_SYNONYMS: &[&str] = &[
-    "timestamp",
-    "timestampms",
-    "eventtime",
-    "eventtimestamp",
-    "time",
-    "ts",
-    "datetime",
-    "createdat",
-    "unixreviewtime",
-    "date",
-    "eventdate",
-    "created",
-    "occurredat",
-    "tdat",
-];
-/// Common column names for the event type.
-const TYPE_SYNONYMS: &[&str] = &[
-    "type",
-    "eventtype",
-    "event",
-    "action",
-    "feedbacktype",
-    "behavior",
-    "behaviour",
-    "interaction",
-    "interactiontype",
-];
-
-/// Common column names for how much of an item a user has consumed.
-const SHARE_SYNONYMS: &[&str] = &["watchratio", "playratio", "completionrate", "completion", "sharewatched"];
-const TIME_SPENT_SYNONYMS: &[&str] = &[
-    "playduration",
-    "watchtime",
-    "watchduration",
-    "playtime",
-    "playtimems",
-    "msplayed",
-    "secondswatched",
-    "dwelltime",
-];
-const PLAY_COUNT_SYNONYMS: &[&str] = &["playcount", "plays", "listencount"];
-/// Common column names for an item's length in a file of events.
-const ITEM_LENGTH_SYNONYMS: &[&str] =
-    &["videoduration", "videolength", "trackduration", "itemduration", "durationms", "duration"];
+/// How much of an item a user has consumed.
+const CONSUMPTION: &[&str] = &[names::SHARE, names::TIME_SPENT, "playcount plays listencount"];
 
 /// The fields of an event, with the column names that map to each.
 pub const EVENT_FIELDS: [FieldSynonyms; 11] = [
-    ("event_id", &[&["eventid"]]),
-    ("user_id", &[USER_ID_SYNONYMS]),
-    ("item_id", &[ITEM_ID_SYNONYMS]),
-    ("type", &[TYPE_SYNONYMS]),
-    (
-        "value",
-        &[
-            &["value", "rating", "score", "stars", "overall", "bookrating", "eventvalue"],
-            SHARE_SYNONYMS,
-            TIME_SPENT_SYNONYMS,
-            PLAY_COUNT_SYNONYMS,
-        ],
-    ),
+    ("event_id", &["eventid"]),
+    ("user_id", &[names::USER_ID]),
+    ("item_id", &[names::ITEM_ID]),
+    ("type", &[names::EVENT_TYPE]),
+    ("value", &["value rating score stars overall bookrating eventvalue", CONSUMPTION[0], CONSUMPTION[1], CONSUMPTION[2]]),
     // No name is enough to tell that a column holds outcomes, so only a map gives this field one.
     ("outcome", &[]),
-    ("timestamp", &[TIMESTAMP_SYNONYMS]),
-    ("session_id", &[&["sessionid", "session", "usersession"]]),
-    ("recommendation_id", &[&["recommendationid"]]),
-    ("position", &[&["position"]]),
-    ("context", &[&["context"]]),
+    ("timestamp", &[names::TIMESTAMP]),
+    ("session_id", &["sessionid session usersession"]),
+    ("recommendation_id", &["recommendationid"]),
+    ("position", &["position"]),
+    ("context", &["context"]),
 ];
 
 /// The fields of an item, with the column names that map to each. Other columns become attributes.
 pub const ITEM_FIELDS: [FieldSynonyms; 8] = [
-    ("item_id", &[&["itemid", "id"], ITEM_ID_SYNONYMS]),
-    ("title", &[&["title", "name", "itemname", "productname", "prodname", "booktitle", "movietitle"]]),
-    ("categories", &[&["categories", "category", "genres", "genre", "tags", "labels", "producttype"]]),
-    ("description", &[&["description", "text", "abstract"]]),
-    ("published", &[&["published", "publishedms", "year", "date", "released", "creationtimestamp"]]),
-    ("available_from", &[&["availablefrom", "publishfrom", "startdate", "validfrom"]]),
-    ("expires_at", &[&["expiresat", "expires", "availableuntil", "enddate", "validuntil", "expirationdate"]]),
-    ("is_taken_down", &[&["istakendown", "ishidden"]]),
+    ("item_id", &["itemid id", names::ITEM_ID]),
+    ("title", &[names::ITEM_TITLE]),
+    ("categories", &["categories category genres genre tags labels producttype"]),
+    ("description", &[names::ITEM_DESCRIPTION]),
+    ("published", &["published publishedms year date released creationtimestamp"]),
+    ("available_from", &["availablefrom publishfrom startdate validfrom"]),
+    ("expires_at", &["expiresat expires availableuntil enddate validuntil expirationdate"]),
+    ("is_taken_down", &["istakendown ishidden"]),
 ];
 
 /// The columns of a table with one line per item property.
 pub const PROPERTY_FIELDS: [FieldSynonyms; 4] = [
-    ("item_id", &[&["itemid", "id"], ITEM_ID_SYNONYMS]),
-    ("property", &[&["property", "attribute", "propertyname", "attributename"]]),
-    ("value", &[&["value", "propertyvalue", "attributevalue"]]),
-    ("timestamp", &[TIMESTAMP_SYNONYMS]),
+    ITEM_FIELDS[0],
+    ("property", &["property attribute propertyname attributename"]),
+    ("value", &["value propertyvalue attributevalue"]),
+    ("timestamp", &[names::TIMESTAMP]),
 ];
-/// The columns that a property table must have.
-pub const REQUIRED_PROPERTY_FIELDS: [&str; 3] = ["item_id", "property", "value"];
 
 /// The only field of a user is the id. Other columns become attributes.
-pub const USER_FIELDS: [FieldSynonyms; 1] = [("user_id", &[&["userid", "id"], USER_ID_SYNONYMS])];
+pub const USER_FIELDS: [FieldSynonyms; 1] = [("user_id", &["userid id", names::USER_ID])];
 
 /// What precedes the name of an attribute in a map, as in `attributes.brand=Maker`.
 pub(crate) const ATTRIBUTE_PREFIX: &str = "attributes.";
@@ -256,10 +162,7 @@ impl FieldColumn {
 
     /// Returns the trimmed text in a record, or `None` if the column is absent or the cell is empty.
     pub(crate) fn cell(self, fields: &[String]) -> Option<&str> {
-        let text = fields.get(self.0?)?.trim();
-        // Exports write a code as the formula `="007"`, so that a spreadsheet keeps its zeros.
-        let formula_text = text.strip_prefix("=\"").and_then(|rest| rest.strip_suffix('"'));
-        let text = formula_text.unwrap_or(text);
+        let text = cell_content(fields.get(self.0?)?);
         (!text.is_empty()).then_some(text)
     }
 }
@@ -290,7 +193,7 @@ impl ColumnMapping {
             if mapping.has_field(field) {
                 continue;
             }
-            let mut preferred_names = synonyms.iter().copied().flatten();
+            let mut preferred_names = names::each(synonyms);
             let Some(index) = preferred_names.find_map(|synonym| find_column(header, synonym)) else { continue };
             if !mapping.is_column_taken(index) {
                 mapping.index_by_field.insert(field, index);
@@ -333,11 +236,6 @@ impl ColumnMapping {
         FieldColumn(self.index_by_field.get(field).copied())
     }
 
-    /// Returns a copy of a field's trimmed text in a record, which is empty if the column is absent.
-    pub(crate) fn cell_or_empty(&self, fields: &[String], field: &str) -> String {
-        self.cell(fields, field).unwrap_or_default().to_owned()
-    }
-
     /// Returns true if a column is mapped to the field.
     pub(crate) fn has_field(&self, field: &str) -> bool {
         self.index_by_field.contains_key(field)
@@ -362,10 +260,10 @@ impl ColumnMapping {
     /// the two names suggest the same unit.
     pub(crate) fn item_length_column(&self) -> Option<usize> {
         let time_spent = normalize_name(self.column_name("value")?);
-        if !TIME_SPENT_SYNONYMS.contains(&time_spent.as_str()) {
+        if !names::has(names::TIME_SPENT, &time_spent) {
             return None;
         }
-        let mut names = ITEM_LENGTH_SYNONYMS.iter().filter(|name| name.contains("ms") == time_spent.contains("ms"));
+        let mut names = names::ITEM_LENGTH.split(' ').filter(|name| name.contains("ms") == time_spent.contains("ms"));
         names.find_map(|name| find_column(&self.header, name))
     }
 
@@ -409,34 +307,15 @@ impl ColumnMapping {
     }
 }
 
-/// Removes the type that RecBole appends to a column name, as in `release_year:token`.
-pub(crate) fn strip_type_suffix(name: &str) -> &str {
-    const TYPES: [&str; 4] = ["token", "token_seq", "float", "float_seq"];
-    match name.split_once(':') {
-        Some((bare_name, suffix)) if TYPES.contains(&suffix) => bare_name,
-        _ => name,
-    }
-}
-
-/// Normalizes a column name for comparison with synonyms.
-pub(crate) fn normalize_name(name: &str) -> String {
-    // RecBole calls the genres of a film its class. Without the type, the word is too vague to be a synonym.
-    let name = if name == "class:token_seq" { "genres" } else { name };
-    let name = name.split_once(':').map_or(name, |(name, _)| name);
-    let mut normalized = String::with_capacity(name.len());
-    for character in name.chars().filter(|c| !matches!(c, '_' | '-' | ' ' | '.')) {
-        if character.is_ascii() {
-            normalized.push(character.to_ascii_lowercase());
-        } else {
-            normalized.extend(character.to_lowercase());
-        }
-    }
-    normalized
+/// Returns true if a column with this name is taken for one of the fields without a map.
+pub(crate) fn is_synonym(fields: &[FieldSynonyms], name: &str) -> bool {
+    let name = normalize_name(name);
+    fields.iter().flat_map(|(_, groups)| names::each(groups)).any(|synonym| synonym == name)
 }
 
 /// Returns true if a column with this name is taken for the item of an event.
 pub(crate) fn is_item_id_name(name: &str) -> bool {
-    ITEM_ID_SYNONYMS.contains(&normalize_name(name).as_str())
+    names::has(names::ITEM_ID, name)
 }
 
 fn find_column(header: &[String], synonym: &str) -> Option<usize> {
@@ -445,37 +324,15 @@ fn find_column(header: &[String], synonym: &str) -> Option<usize> {
 
 /// Returns true if a column with this name says how much of an item a user has consumed.
 pub(crate) fn is_consumption_column(column: &str) -> bool {
-    [SHARE_SYNONYMS, TIME_SPENT_SYNONYMS, PLAY_COUNT_SYNONYMS].concat().contains(&normalize_name(column).as_str())
+    CONSUMPTION.iter().any(|list| names::has(list, column))
 }
 
 /// Guesses from its name whether a value column holds ratings. A column chosen with `--map` does, unless its name
 /// suggests an amount.
 pub(crate) fn is_rating_column(column: &str, is_mapped: bool) -> bool {
-    const RATING_WORDS: [&str; 5] = ["rating", "star", "score", "overall", "grade"];
-    const AMOUNT_WORDS: [&str; 18] = [
-        "price",
-        "amount",
-        "revenue",
-        "cost",
-        "total",
-        "quantity",
-        "qty",
-        "count",
-        "plays",
-        "duration",
-        "second",
-        "minute",
-        "hour",
-        "weight",
-        "time",
-        "percent",
-        "ratio",
-        "completion",
-    ];
     let name = normalize_name(column);
-    let suggests_rating = RATING_WORDS.iter().any(|word| name.contains(word));
-    let suggests_amount = AMOUNT_WORDS.iter().any(|word| name.contains(word));
-    suggests_rating || (is_mapped && !suggests_amount)
+    let has_stem = |stems: &str| stems.split(' ').any(|stem| name.contains(stem));
+    has_stem("rating star score overall grade") || (is_mapped && !has_stem(names::AMOUNT_STEMS))
 }
 
 /// Maps the fields and attributes that `--map` names. `header` is empty for a file without one.

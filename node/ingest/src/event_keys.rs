@@ -5,11 +5,11 @@ use crate::columns::{self, EVENT_FIELDS};
 use crate::event_cells::{Cell, EventCells, ITEM_ID};
 use crate::file::PartitionColumn;
 use crate::json::{JsonObject, MAX_VALUES};
-use crate::object_mapper::{CURRENCY_FIELD, EventFormat, MappedEvent, ObjectMapper, unused_key_warning};
+use crate::object_mapper::{CURRENCY_FIELD, EventFormat, ObjectMapper, unused_key_warning};
 use crate::parquet::unreadable_reason;
-use crate::row::RejectReason;
 use crate::warnings::WarningCounter;
 use crate::{change_records, consent_columns, ga4, nested};
+use docent_types::currency::CurrencyCode;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
@@ -128,11 +128,13 @@ impl EventKeys {
         self.shape.kept.iter().find(|(_, own)| *own == destination).map(|(key, _)| key.as_str())
     }
 
-    /// Converts the values of the latest record, or returns them as an object if it has more than one plain event.
-    pub(crate) fn read_flat_event(
+    /// Moves the values of the latest record into `cells` and returns its currency, or returns them as an object if they
+    /// are more than one plain event.
+    pub(crate) fn fill_cells(
         &self,
         mut values: Vec<Value>,
-    ) -> Result<Result<Option<MappedEvent>, RejectReason>, JsonObject> {
+        cells: &mut EventCells<'_>,
+    ) -> Result<Option<CurrencyCode>, JsonObject> {
         let shape = &*self.shape;
         shape.skipped.iter().for_each(|warning| warning.add(1));
         for column in &self.partition {
@@ -142,13 +144,13 @@ impl EventKeys {
         }
         let mut pairs = shape.kept.iter().zip(&values);
         let needs_object = |((_, destination), value): (&(String, Destination), &Value)| {
-            (value.is_array() && *destination == Destination::Field(ITEM_ID)) || unreadable_reason(value).is_some()
+            let is_nested = value.is_array() || value.is_object();
+            is_nested && (*destination == Destination::Field(ITEM_ID) || unreadable_reason(value).is_some())
         };
         if !shape.is_flat || pairs.any(needs_object) {
             return Err(shape.kept.iter().map(|(key, _)| key.clone()).zip(values).collect());
         }
         shape.displaced.iter().for_each(|warning| warning.add(1));
-        let mut cells = EventCells::default();
         let mut currency = None;
         for ((_, destination), value) in shape.kept.iter().zip(values) {
             match destination {
@@ -157,8 +159,12 @@ impl EventKeys {
                 Destination::Nowhere => {}
             }
         }
-        let event = self.mapper.convert_event(&mut cells, currency);
-        Ok(event.map(|event| Some(MappedEvent { event: event?, is_rating: shape.is_rating, element: None })))
+        Ok(currency)
+    }
+
+    /// Returns true if the value of the latest record is a rating.
+    pub(crate) fn is_rating(&self) -> bool {
+        self.shape.is_rating
     }
 
     fn needs_whole_records(&self) -> bool {
@@ -304,6 +310,7 @@ impl Visitor<'_> for KeyVisitor<'_> {
 mod tests {
     use super::*;
     use crate::json::parse_object;
+    use crate::object_mapper::MappedEvent;
     use crate::test_support::owned_pairs;
 
     #[test]
@@ -325,8 +332,12 @@ mod tests {
                 let values = keys.parse_line(line);
                 skips += usize::from(values.is_some());
                 assert!(values.iter().flatten().all(|value| value.get("x").is_none()));
-                let events = match values.map_or(Err(object.clone()), |values| keys.read_flat_event(values)) {
-                    Ok(event) => event.transpose().into_iter().collect(),
+                let mut cells = EventCells::default();
+                let events = match values.map_or(Err(object.clone()), |values| keys.fill_cells(values, &mut cells)) {
+                    Ok(currency) => {
+                        let event = skipping.convert_event(&mut cells, currency).transpose().unwrap();
+                        vec![event.map(|event| MappedEvent { event, is_rating: keys.is_rating(), element: None })]
+                    }
                     Err(reduced) => skipping.read_events(reduced),
                 };
                 assert_eq!(events, whole.read_events(object), "{line}");

@@ -5,7 +5,7 @@ use crate::column_formats::ColumnFormats;
 use crate::columns;
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
-use crate::event_cells::LOCAL_TIME_MARK;
+use crate::event_cells::{EventCells, LOCAL_TIME_MARK};
 use crate::event_keys::{EventKeys, EventRecord};
 use crate::file::InputFile;
 use crate::ga4::{self, VisitorLinks};
@@ -279,7 +279,10 @@ impl JsonlEventSource {
         for mapped in self.keys.mapper.read_events(object) {
             let is_element_without_id =
                 mapped.as_ref().is_ok_and(|mapped| mapped.element.is_some() && mapped.event.event_id.is_empty());
-            let mut row = self.complete_row(line, mapped);
+            let record = mapped.and_then(|MappedEvent { mut event, is_rating, .. }| {
+                self.complete_event(&mut event, is_rating).map(|()| event)
+            });
+            let mut row = SourceRow { line, record };
             if is_element_without_id && let Ok(event) = &mut row.record {
                 number_repeated_id(event, &mut uses_by_derived_id);
             }
@@ -287,18 +290,13 @@ impl JsonlEventSource {
         }
     }
 
-    fn complete_row(&mut self, line: u64, mapped: Result<MappedEvent, RejectReason>) -> SourceRow<Event> {
-        match mapped {
-            Ok(MappedEvent { event, is_rating, .. }) => {
-                let defaults = &self.file.defaults;
-                self.has_untyped_events |= event.r#type.is_empty() && defaults.event_type.is_empty() && !is_rating;
-                if event.timestamp_ms.is_none() && defaults.timestamp_ms.is_none() {
-                    self.file.warnings.record("the line has no timestamp: the event gets the file's default time");
-                }
-                self.file.complete_event(event, is_rating, line)
-            }
-            Err(reason) => SourceRow { line, record: Err(reason) },
+    fn complete_event(&mut self, event: &mut Event, is_rating: bool) -> Result<(), RejectReason> {
+        let defaults = &self.file.defaults;
+        self.has_untyped_events |= event.r#type.is_empty() && defaults.event_type.is_empty() && !is_rating;
+        if event.timestamp_ms.is_none() && defaults.timestamp_ms.is_none() {
+            self.file.warnings.record("the line has no timestamp: the event gets the file's default time");
         }
+        self.file.complete_in_place(event, is_rating)
     }
 }
 
@@ -349,15 +347,30 @@ impl ImportSource for JsonlEventSource {
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
         while self.pending_rows.is_empty() {
             let Some(SourceRow { line, record }) = self.reader.next_event_record(&mut self.keys)? else { break };
-            let flat_event = match record {
-                Ok(EventRecord::Values(values)) => self.keys.read_flat_event(values),
+            let mut cells = EventCells::default();
+            let currency = match record {
+                Ok(EventRecord::Values(values)) => self.keys.fill_cells(values, &mut cells),
                 Ok(EventRecord::Whole(object)) => Err(object),
-                Err(reason) => Ok(Err(reason)),
+                Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
             };
-            match flat_event.map(Result::transpose) {
-                Ok(Some(mapped)) => return Ok(Some(self.complete_row(line, mapped))),
+            let currency = match currency {
+                Ok(currency) => currency,
+                Err(object) => {
+                    self.queue_events(line, object);
+                    continue;
+                }
+            };
+            // The event is completed where it is, because each move copies it.
+            let mut converted = self.keys.mapper.convert_event(&mut cells, currency);
+            if let Ok(Some(event)) = &mut converted
+                && let Err(reason) = self.complete_event(event, self.keys.is_rating())
+            {
+                converted = Err(reason);
+            }
+            match converted {
+                Ok(Some(event)) => return Ok(Some(SourceRow { line, record: Ok(event) })),
                 Ok(None) => {}
-                Err(object) => self.queue_events(line, object),
+                Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
             }
         }
         Ok(self.pending_rows.pop_front())

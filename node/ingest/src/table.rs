@@ -171,6 +171,10 @@ pub fn is_missing(cell: &str) -> bool {
 
 /// Returns a cell without its padding. Exports write a code as the formula `="007"`, so that a spreadsheet keeps its zeros.
 pub(crate) fn cell_content(cell: &str) -> &str {
+    let is_bare = matches!(cell.as_bytes(), [b'0'..=b'9' | b'A'..=b'z', .., b'!'..=b'~']);
+    if is_bare {
+        return cell;
+    }
     let text = cell.trim();
     text.strip_prefix("=\"").and_then(|rest| rest.strip_suffix('"')).unwrap_or(text)
 }

@@ -14,7 +14,7 @@ pub(crate) const MAX_HEAD_ROWS: usize = 30;
 const MAX_SUMMED_ROWS: usize = 10_000;
 
 fn is_filled(cell: &str) -> bool {
-    !cell.trim().is_empty()
+    cell.chars().any(|character| !character.is_whitespace())
 }
 
 fn filled_count(row: &[String]) -> usize {

@@ -69,6 +69,8 @@ impl<T: ImportRecord> BatchQueue<T> {
     /// Fails if the pipeline has stopped, which it does only with an error of its own.
     fn send(&mut self, position: u64) -> Result<()> {
         let batch = SourceBatch { position, ..std::mem::take(&mut self.batch) };
+        // The next batch will be as long, and growing it step by step would copy its records.
+        self.batch.records.records.reserve(batch.records.records.len());
         self.sender.blocking_send(batch).map_err(|_| CliError::failed("the import has stopped"))
     }
 }

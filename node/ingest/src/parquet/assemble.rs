@@ -61,8 +61,9 @@ trait RecordReader: Send {
     /// Reads the column's next record, and returns false if it has none. Drops values that exceed the budget.
     fn read(&mut self, record: &mut ColumnRecord, budget: &mut RowBudget) -> Result<bool, ParquetError>;
 
-    /// Reads the next value of a top-level column that is no list. Every call of a reader must then be this one.
-    fn next_scalar(&mut self, batch_rows: usize) -> Result<Option<Value>, ParquetError>;
+    /// Appends the next value of a top-level column that is no list to `row`, and returns false if it has none. Every
+    /// call of a reader must then be this one.
+    fn next_scalar(&mut self, batch_rows: usize, row: &mut Vec<Value>) -> Result<bool, ParquetError>;
 }
 
 struct TypedReader<T: DataType> {
@@ -105,22 +106,26 @@ impl<T: DataType> RecordReader for TypedReader<T> {
         Ok(level_count > 0)
     }
 
-    fn next_scalar(&mut self, batch_rows: usize) -> Result<Option<Value>, ParquetError> {
+    fn next_scalar(&mut self, batch_rows: usize, row: &mut Vec<Value>) -> Result<bool, ParquetError> {
         if self.rows.is_empty() {
             self.buffer.clear();
             self.levels.clear();
             self.rows = 0..self.reader.read_records(batch_rows, Some(&mut self.levels), None, &mut self.buffer)?.0;
             self.next_value = 0;
         }
-        let Some(row) = self.rows.next() else { return Ok(None) };
-        if self.levels.get(row) == Some(&0) {
-            return Ok(Some(Value::Null));
+        let Some(index) = self.rows.next() else { return Ok(false) };
+        if self.levels.get(index) == Some(&0) {
+            row.push(Value::Null);
+            return Ok(true);
         }
+        let Some(raw) = self.buffer.get(self.next_value) else { return Ok(false) };
         self.next_value += 1;
-        Ok(self.buffer.get(self.next_value - 1).map(|raw| (self.convert)(raw, self.kind)))
+        row.extend(std::iter::once_with(|| (self.convert)(raw, self.kind)));
+        Ok(true)
     }
 }
 
+#[inline]
 fn heap_bytes(value: &Value) -> usize {
     match value {
         Value::String(text) => text.len(),
@@ -266,9 +271,11 @@ impl RowShape {
         for field in &self.fields {
             if matches!(field.shape, FieldShape::Leaf) && field.repetition != Repetition::REPEATED {
                 let column = &mut columns[field.columns.start];
-                let value = column.reader.next_scalar(column.batch_rows)?.ok_or_else(|| column.corruption_error())?;
-                if budget.spend(VALUE_BYTES + heap_bytes(&value)) {
-                    row.push(value);
+                if !column.reader.next_scalar(column.batch_rows, &mut row)? {
+                    return Err(column.corruption_error());
+                }
+                if !budget.spend(VALUE_BYTES + row.last().map_or(0, heap_bytes)) {
+                    row.clear();
                 }
                 continue;
             }

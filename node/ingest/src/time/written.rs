@@ -31,6 +31,9 @@ enum DatePart {
 impl WrittenDate {
     pub(crate) fn read(text: &str) -> Option<WrittenDate> {
         use DatePart::{Digits, MonthName};
+        if let Some(date) = WrittenDate::read_plain_iso(text) {
+            return Some(date);
+        }
         let mut scanner = Scanner(text);
         scanner.skip_weekday();
         let first = scanner.date_part()?;
@@ -70,6 +73,29 @@ impl WrittenDate {
             date.offset_minutes = scanner.offset_minutes()?;
         }
         Some(date)
+    }
+
+    /// Reads `2024-05-31 08:30:00` by its positions, which is several times faster. Most large files have this form.
+    fn read_plain_iso(text: &str) -> Option<WrittenDate> {
+        let (bytes, zone) = text.as_bytes().split_first_chunk::<19>()?;
+        let has_separators =
+            matches!([bytes[4], bytes[7], bytes[10], bytes[13], bytes[16]], [b'-', b'-', b' ' | b'T', b':', b':']);
+        if !has_separators || !matches!(zone, b"" | b"Z") {
+            return None;
+        }
+        let pair = |start: usize| {
+            let (tens, ones) = (bytes[start].wrapping_sub(b'0'), bytes[start + 1].wrapping_sub(b'0'));
+            (tens < 10 && ones < 10).then(|| (10 * tens + ones).cast_signed())
+        };
+        Some(WrittenDate {
+            year: 100 * i16::from(pair(0)?) + i16::from(pair(2)?),
+            parts: [pair(5)?, pair(8)?],
+            own_order: Some(DateOrder::MonthFirst),
+            has_dots: false,
+            time: Time::new(pair(11)?, pair(14)?, pair(17)?, 0).ok()?,
+            precision: TimePrecision::Second,
+            offset_minutes: (!zone.is_empty()).then_some(0),
+        })
     }
 
     fn date(&self, order: DateOrder) -> Option<Date> {
@@ -142,7 +168,8 @@ impl<'a> Scanner<'a> {
     fn digits(&mut self) -> Option<(i64, usize)> {
         let digits = self.take_while(u8::is_ascii_digit);
         let kept = &digits[..digits.len().min(9)];
-        Some((kept.parse().ok()?, kept.len()))
+        let value = kept.bytes().fold(0, |value, digit| 10 * value + i64::from(digit - b'0'));
+        (!kept.is_empty()).then_some((value, kept.len()))
     }
 
     fn two_digits(&mut self) -> Option<i8> {

@@ -101,8 +101,9 @@ async fn import_events(
         return Err(CliError::usage(format!("the column {column} of --events-query may be the orders' {field}"))
             .with_hint(format!("if it is, select `{column} AS {field}`; otherwise leave it out")));
     }
-    // A query sees the present, whereas concurrent transactions can move `updated_at` backwards.
-    let mut plan = by_names.without_revisions();
+    // A query sees the present, whereas concurrent transactions can move `updated_at` backwards. The shards know
+    // that of a connector's lines, whose time of change only keeps older exports and reports out.
+    let mut plan = if target.lines.is_some() { by_names } else { by_names.without_revisions() };
     plan.numeric_columns = by_values.numeric_columns;
     let input = plan.input(rows.table);
     report.add_plan_notes(plan.notes.iter().map(|note| format!("{}: {note}", input.name())).collect());

@@ -159,7 +159,9 @@ impl<'a> Revision<'a> {
 
     /// Without two times of change, the reading that arrives later is the newer one.
     fn is_older_than(&self, changed_ms: Option<i64>) -> bool {
-        self.order.changed_ms.is_some() && self.order.changed_ms < changed_ms
+        // A connector sees the present, whereas concurrent transactions can move a time of change backwards.
+        let is_from_connector = self.order.lines.first().is_some_and(|line| line.connector_mark.is_some());
+        !is_from_connector && self.order.changed_ms.is_some() && self.order.changed_ms < changed_ms
     }
 
     /// Returns true if the reading would have to name the event for it to stay.

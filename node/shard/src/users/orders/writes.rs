@@ -321,7 +321,7 @@ impl Owner<'_> {
     }
 
     fn refusal_of(&self, record: &EventRecord<'_>, is_stored: bool) -> Option<EventOutcome> {
-        let state = LineState::changed_at(record.order().and_then(|line| line.changed_ms()));
+        let state = LineState::changed_at(record.order().and_then(|line| line.revision?.time_ms()));
         let predates_removal = |id| self.shard.predates_removal(&self.record.deleted_events, id, state);
         if !is_stored && record.session_id.into_iter().chain([record.event_id]).any(predates_removal) {
             return Some(EventOutcome::Duplicate);

@@ -38,10 +38,14 @@ struct SheetExtent {
     column_count: u32,
     text_bytes: u64,
     uncalculated: Vec<Position>,
+    /// Whether a text such as `12,50` or `27.11.2026` could make a reader take the point of a number for a grouping.
+    has_numbers_as_text: bool,
 }
 
 impl SheetExtent {
-    fn add(&mut self, (row, column): Position, text_bytes: usize, writer: &PartWriter<'_>) -> io::Result<()> {
+    fn add(&mut self, (row, column): Position, value: &Data, writer: &PartWriter<'_>) -> io::Result<()> {
+        let text_bytes = if let Data::String(text) = value { text.len() } else { 1 };
+        self.has_numbers_as_text |= matches!(value, Data::String(text) if is_separated_number(text));
         self.row_count = self.row_count.max(row.saturating_add(1));
         self.column_count = self.column_count.max(column.saturating_add(1));
         self.text_bytes += text_bytes as u64;
@@ -61,7 +65,6 @@ impl SheetExtent {
 
 fn measure(workbook: &mut Workbook<'_>, name: &str, writer: &PartWriter<'_>) -> io::Result<SheetExtent> {
     let mut extent = SheetExtent::default();
-    let text_bytes = |value: &Data| if let Data::String(text) = value { text.len() } else { 1 };
     if let Sheets::Xlsx(workbook) = workbook {
         let mut cells = workbook.worksheet_cells_reader(name).map_err(io::Error::other)?;
         while let Some(cell) = cells.next_cell_with_formula_metadata().map_err(io::Error::other)? {
@@ -71,15 +74,21 @@ fn measure(workbook: &mut Workbook<'_>, name: &str, writer: &PartWriter<'_>) -> 
                 extent.uncalculated.push(cell.pos);
             }
             if is_uncalculated || !is_blank(&value) {
-                extent.add(cell.pos, text_bytes(&value), writer)?;
+                extent.add(cell.pos, &value, writer)?;
             }
         }
     } else {
         visit_cells(workbook, name, &mut |position, value, _| {
-            if is_blank(value) { Ok(()) } else { extent.add(position, text_bytes(value), writer) }
+            if is_blank(value) { Ok(()) } else { extent.add(position, value, writer) }
         })?;
     }
     Ok(extent)
+}
+
+/// Returns true for digits with a point or a comma between them, and no more letters than a currency has.
+fn is_separated_number(text: &str) -> bool {
+    let has_separator = |bytes: &[u8]| matches!(bytes, [b'0'..=b'9', b'.' | b',', b'0'..=b'9']);
+    text.chars().filter(|c| c.is_alphabetic()).nth(3).is_none() && text.as_bytes().windows(3).any(has_separator)
 }
 
 fn is_blank(value: &Data) -> bool {
@@ -123,6 +132,7 @@ fn write_sheet(workbook: &mut Workbook<'_>, name: &str, extent: SheetExtent, out
     visit_cells(workbook, name, &mut |position, value, padded_digits| {
         let text = match uncalculated.next_if_eq(&position) {
             Some(_) => UNCALCULATED.into(),
+            None if extent.has_numbers_as_text && has_three_decimals(value) => cell_text(value, padded_digits) + "0",
             None => cell_text(value, padded_digits),
         };
         if text.is_empty() {
@@ -192,10 +202,14 @@ fn number_text(number: f64, padded_digits: usize) -> String {
     }
     // Rounding removes what binary arithmetic adds, as in 0.30000000000000004.
     let rounded: f64 = format!("{number:.*e}", SIGNIFICANT_DIGITS - 1).parse().unwrap_or(number);
-    let text = rounded.to_string();
-    // 1.299 could be read as a thousand and 299.
-    let is_ambiguous = (1.0..1_000.0).contains(&rounded.abs()) && text.find('.').is_some_and(|at| text.len() - at == 4);
-    if is_ambiguous { text + "0" } else { text }
+    rounded.to_string()
+}
+
+/// Returns true for a number such as 1.299, which could be read as a thousand and 299 without a further digit.
+fn has_three_decimals(value: &Data) -> bool {
+    let Data::Float(number) = value else { return false };
+    let text = number_text(*number, 0);
+    (1.0..1_000.0).contains(&number.abs()) && text.find('.').is_some_and(|at| text.len() - at == 4)
 }
 
 /// Writes a date, a time of day or both as in ISO 8601, without a zone. A duration may have more than 24 hours.

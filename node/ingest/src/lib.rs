@@ -18,6 +18,7 @@
 //! | [`reversals`] | doubting a log in which one type takes back nearly every like |
 //! | `outcome` | telling clicks from impressions by a column |
 //! | [`rating_scale`] | checking or inferring the scale of the sampled ratings |
+//! | [`declarations`] | an import's changes to the schema, and which of them an undo takes back |
 //! | [`type_mapping`] | mapping another system's event types to those of the schema |
 //! | [`schema_hints`] | lines of the schema that the data suggests |
 //! | [`attributes`] | describing the types of the sampled attributes |
@@ -32,20 +33,22 @@
 //! | [`object_reader`] | reading JSON Lines and Parquet through one interface |
 //! | [`sql_names`] | naming files and columns in queries |
 //! | [`table`] | reading any of these formats as rows of text cells |
+//! | `table_layout` | telling a table from its titles, empty rows and totals |
+//! | [`column_formats`] | settling the separators, the form of dates and the unit of each column |
 //! | [`detection`] | telling from a sample what a file holds, and which column is which |
+//! | `names` | the usual names of columns, and how spellings are compared |
 //! | [`columns`] | mapping columns to fields |
 //! | [`object_mapper`] | mapping JSON keys to fields |
-//! | `unused_keys` | skipping the keys and columns that no event needs |
+//! | `event_keys` | resolving each set of keys once, and skipping those that no event needs |
+//! | `event_cells` | making an event of its cells, in any format |
 //! | [`nested`] | making an event of each element of a list inside a record |
-//! | `nested_attributes` | making attributes of nested keys, and of lists of names and values |
 //! | `change_records` | taking the row out of a database's change record |
-//! | `typed_header` | reading the lists of a table whose header has types |
 //! | [`ga4`] | reading the exports of Google Analytics 4 |
 //! | [`gorse`] | translating the feedback types of Gorse's configuration |
 //! | [`json`] | turning JSON objects into events, items and users |
 //! | [`escaping`] | escaping ids for exports and terminals, and reading them back |
-//! | [`cells`] | parsing flags, lists and prices |
-//! | `item_fields` | parsing the categories and take-down flag of an item |
+//! | [`cells`] | parsing flags and lists |
+//! | [`numbers`] | parsing numbers and prices |
 //! | `consent_columns`, `currency_column` | reading a person's choices, and the currency of an amount |
 //! | [`time`] | parsing timestamps |
 //! | [`convert`] | inferring and normalizing the format of attribute columns |
@@ -55,6 +58,7 @@
 //! | [`events`] | event defaults and ids, and events from JSON Lines and adjacency lists |
 //! | [`orders`] | purchases, returns and titles from the lines of a shop's orders |
 //! | [`entities`] | items and users from files with one record per entity |
+//! | [`catalog`] | giving the items of every source the usual attributes, plain text, and no drafts on offer |
 //! | [`properties`] | items from tables with one line per property |
 //! | [`feeds`] | items from the exports of shop systems, Google Merchant feeds and stock files |
 //! | [`item_files`] | choosing the reader for each file of items |
@@ -65,19 +69,24 @@
 
 pub mod attributes;
 pub mod batch;
+pub mod catalog;
 pub mod cells;
 mod change_records;
+pub mod column_formats;
 pub mod columns;
 mod consent_columns;
 pub mod convert;
 pub mod csv;
 mod currency_column;
 pub mod datasets;
+pub mod declarations;
 mod delta;
 pub mod detection;
 pub mod entities;
 mod error;
 pub mod escaping;
+mod event_cells;
+mod event_keys;
 pub mod events;
 pub mod feeds;
 pub mod file;
@@ -85,16 +94,18 @@ pub mod file_system;
 pub mod folders;
 pub mod ga4;
 pub mod gorse;
-mod item_fields;
 pub mod item_files;
 mod item_lists;
 pub mod json;
+#[cfg(test)]
+mod limits_reference;
 pub mod lines;
 pub mod messages;
 pub mod model_imports;
 pub mod multi_item;
+mod names;
 pub mod nested;
-mod nested_attributes;
+pub mod numbers;
 pub mod object_mapper;
 pub mod object_reader;
 pub mod orders;
@@ -112,12 +123,11 @@ pub mod schema_hints;
 pub mod sql_names;
 pub mod stream;
 pub mod table;
+mod table_layout;
 #[cfg(test)]
 mod test_support;
 pub mod time;
 pub mod type_mapping;
-mod typed_header;
-mod unused_keys;
 pub mod upload;
 pub mod warnings;
 

@@ -4,24 +4,19 @@
 use crate::change_records::{self, is_change_record};
 use crate::columns::{self, FieldSynonyms};
 use crate::currency_column::set_currency;
-use crate::json::{self, JsonObject};
+use crate::event_cells::{Cell, EventCells, ITEM_ID, OUTCOME, read_event, take_cells};
+use crate::json::JsonObject;
 use crate::nested::{self, ListElement};
-use crate::outcome::{apply_outcome, parse_verdict};
+use crate::numbers::NumberFormat;
+use crate::outcome::apply_outcome;
 use crate::parquet::unreadable_reason;
-use crate::row::{EntityUpdate, RejectReason};
-use crate::time::{self, TimestampParser};
+use crate::row::RejectReason;
+use crate::time::TimestampParser;
 use crate::warnings::ImportWarnings;
-use crate::{cells, consent_columns, feeds, ga4, item_fields, messages, nested_attributes};
-use docent_proto::v1::{Event, Item, User};
+use crate::{consent_columns, ga4, names};
+use docent_proto::v1::Event;
 use docent_types::currency::CurrencyCode;
-use docent_types::store_row::STORE_CODE;
-use serde_json::{Value, json};
-
-/// The keys of exported items and users that are taken as fields under their own names.
-pub(crate) const ITEM_EXPORT_KEYS: [&str; 7] =
-    ["published_ms", "available_from_ms", "expires_ms", "is_taken_down", "taken_down_at", "events", "attributes"];
-pub(crate) const USER_EXPORT_KEYS: [&str; 8] =
-    ["consent", "blocks", "events", "attributes", "merged_into", "merged", "last_erased_ms", "opt_out_periods"];
+use serde_json::Value;
 
 /// The key of an event that names the currency of its value.
 pub(crate) const CURRENCY_FIELD: &str = "currency";
@@ -57,6 +52,8 @@ pub struct ObjectMapper {
     /// Explicit `(field, key)` pairs. A nested key is written with dots: `user.id`.
     pub map: Vec<(String, String)>,
     pub timestamp_parser: TimestampParser,
+    /// The format of an event's value, where that is text.
+    pub number_format: NumberFormat,
     pub event_format: EventFormat,
     /// Collects warnings about keys that are not used.
     pub warnings: ImportWarnings,
@@ -118,10 +115,7 @@ impl ObjectMapper {
 
     fn read_single_event(&self, object: JsonObject) -> Result<Option<MappedEvent>, RejectReason> {
         let mut mapped = self.map_fields(object, &columns::EVENT_FIELDS, &[])?;
-        let currency = mapped.unmapped.get(CURRENCY_FIELD).and_then(Value::as_str).and_then(CurrencyCode::parse);
-        if currency.is_some() {
-            mapped.unmapped.remove(CURRENCY_FIELD);
-        }
+        let currency = mapped.unmapped.remove(CURRENCY_FIELD).and_then(|value| self.read_currency(&value));
         if !mapped.fields.contains_key("item_id")
             && !self.is_mapped("item_id")
             && let Some(hint) = list_mapping_hint(&mapped.unmapped)
@@ -132,9 +126,16 @@ impl ObjectMapper {
             self.warnings.record(unused_key_warning(key));
         }
         let is_rating = mapped.source_key("value").is_some_and(|key| self.is_rating_key(key));
-        let Some(mut event) = self.convert_event(mapped)? else { return Ok(None) };
-        set_currency(&mut event, currency);
-        Ok(Some(MappedEvent { event, is_rating, element: None }))
+        let event = self.convert_event(&mut take_cells(&mut mapped.fields), currency)?;
+        Ok(event.map(|event| MappedEvent { event, is_rating, element: None }))
+    }
+
+    pub(crate) fn read_currency(&self, value: &Value) -> Option<CurrencyCode> {
+        let currency = value.as_str().and_then(CurrencyCode::parse);
+        if currency.is_none() {
+            self.warnings.record(unused_key_warning(CURRENCY_FIELD));
+        }
+        currency
     }
 
     fn read_list_events(&self, object: &JsonObject) -> Result<Vec<Result<MappedEvent, RejectReason>>, RejectReason> {
@@ -190,8 +191,8 @@ impl ObjectMapper {
         element: &ListElement<'_>,
         index: usize,
     ) -> Result<Option<MappedEvent>, RejectReason> {
-        let mapped = MappedObject { fields, unmapped: JsonObject::new(), source_keys: Vec::new() };
-        let converted = mapped.check_readable().and_then(|()| self.convert_event(mapped));
+        let mut mapped = MappedObject { fields, unmapped: JsonObject::new(), source_keys: Vec::new() };
+        let converted = mapped.check_readable().and_then(|()| self.convert_event(&mut take_cells(&mut mapped.fields), None));
         let converted = converted.map_err(|reason| RejectReason {
             message: format!("{} (element {index} of the list, counted from 0)", reason.message),
             ..reason
@@ -205,143 +206,31 @@ impl ObjectMapper {
     }
 
     /// Coerces the fields of an event to their types. Returns `None` if its item id is not set.
-    fn convert_event(&self, mut mapped: MappedObject) -> Result<Option<Event>, RejectReason> {
-        if mapped.fields.get("item_id").is_some_and(|item_id| item_id == NOT_SET) {
+    pub(crate) fn convert_event(
+        &self,
+        cells: &mut EventCells<'_>,
+        currency: Option<CurrencyCode>,
+    ) -> Result<Option<Event>, RejectReason> {
+        if matches!(&cells[ITEM_ID], Cell::Typed(item_id) if item_id == NOT_SET) {
             self.warnings.record(format!("an item whose id is {NOT_SET} is left out"));
             return Ok(None);
         }
-        mapped.convert_field("value", coerce_to_number)?;
-        mapped.convert_field("timestamp", |value| self.parse_time(value))?;
-        mapped.convert_field("context", coerce_context)?;
-        mapped.convert_field("position", |value| Ok(coerce_position(value)))?;
-        let outcome = mapped.fields.remove("outcome").filter(|value| !value.is_null());
-        let mut event = json::event_from_object(mapped.fields)?;
-        if let Some((_, key)) = self.map.iter().find(|(field, _)| field == "outcome") {
-            let cell = outcome.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
-            if cell.is_none() {
+        let mut event = read_event(cells, self.number_format, &self.timestamp_parser)?;
+        if let Some((_, key)) = self.map.iter().find(|(field, _)| field == "outcome")
+            && let Cell::Typed(outcome) = &cells[OUTCOME]
+        {
+            let cell = outcome.as_str().map_or_else(|| outcome.to_string(), str::to_owned);
+            if outcome.is_null() {
                 self.warnings.record(format!("the line has no {key}, which counts as a no"));
             }
-            apply_outcome(&mut event, key, cell.unwrap_or_default().trim())?;
+            apply_outcome(&mut event, key, cell.trim())?;
         }
+        set_currency(&mut event, currency);
         Ok(Some(event))
     }
 
-    fn is_rating_key(&self, key: &str) -> bool {
+    pub(crate) fn is_rating_key(&self, key: &str) -> bool {
         columns::is_rating_column(key, self.is_mapped("value"))
-    }
-
-    /// Converts an object to an item update. Unmapped keys become attributes. The change record of a deleted row hides
-    /// its item, or removes it from the store that the row names.
-    pub fn read_item(&self, object: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
-        if !is_change_record(&object) {
-            return self.read_item_row(object);
-        }
-        let change = change_records::read_row(&object, self)?;
-        if change.is_deleted {
-            return change.mapper.read_deleted_item_row(change.row);
-        }
-        change.mapper.read_item_row(change.row)
-    }
-
-    fn read_deleted_item_row(&self, row: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
-        let hiding = change_records::hide_item(self.read_id(&row, columns::ITEM_FIELDS[0]))?;
-        let mut mapped = self.map_fields(row, &columns::ITEM_FIELDS, &ITEM_EXPORT_KEYS)?;
-        let Some(store_code) = self.take_store_code(&mut mapped) else { return Ok(hiding) };
-        let mut removal = EntityUpdate::new(Item { item_id: hiding.record.item_id, ..Item::default() });
-        removal.remove_attribute(STORE_CODE.to_owned());
-        removal.for_store(store_code)
-    }
-
-    /// Takes the code out of an object that is a store's row. If its mapped key is missing, the code is empty, so that
-    /// the row is rejected and does not change the catalog.
-    fn take_store_code(&self, mapped: &mut MappedObject) -> Option<String> {
-        if item_fields::CONTENT_FIELDS.iter().any(|field| mapped.fields.contains_key(*field)) {
-            return None;
-        }
-        match mapped.unmapped.remove(STORE_CODE) {
-            Some(code) => Some(json::attribute_text(&code).unwrap_or_default()),
-            None => self.is_mapped("attributes.store_code").then(String::new),
-        }
-    }
-
-    fn read_item_row(&self, object: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
-        let mut mapped = self.map_fields(object, &columns::ITEM_FIELDS, &ITEM_EXPORT_KEYS)?;
-        let store_code = self.take_store_code(&mut mapped);
-        let published = mapped.fields.get("published").and_then(json::attribute_text);
-        if let (Some(key), Some(value)) = (mapped.source_key("published"), published)
-            && item_fields::is_published_status(key, &value)
-        {
-            self.warnings.record(item_fields::PUBLISHED_STATUS_WARNING);
-            mapped.fields.remove("published");
-        }
-        mapped.convert_field("published", |value| self.parse_year_or_time(value))?;
-        for field in ["available_from", "expires_at"] {
-            mapped.convert_field(field, |value| self.parse_time(value))?;
-        }
-        mapped.convert_field("is_taken_down", coerce_taken_down)?;
-        if let Some(value) = mapped.fields.remove("categories") {
-            match coerce_categories(value) {
-                Some(categories) => {
-                    mapped.fields.insert("categories".to_owned(), categories);
-                }
-                None => self.warnings.record(item_fields::NAMELESS_CATEGORIES_WARNING),
-            }
-        }
-        for field in ["title", "description"] {
-            mapped.convert_field(field, |value| Ok(coerce_to_text(value)))?;
-        }
-        let keys: Vec<String> = mapped.fields.keys().cloned().collect();
-        let mut update = mapped.into_update(json::item_from_object, &self.warnings)?;
-        item_fields::fit_category_paths(&mut update.record.categories, &self.warnings);
-        update.remove_empty_fields(|field| keys.iter().any(|key| key == field || key == exported_name(field)));
-        let Some(store_code) = store_code else { return Ok(update) };
-        if !update.is_verbatim {
-            feeds::derive_stock(&mut update.record.attributes);
-        }
-        update.for_store(store_code)
-    }
-
-    /// Converts an object to a user update. Unmapped keys become attributes.
-    pub fn read_user(&self, object: JsonObject) -> Result<EntityUpdate<User>, RejectReason> {
-        if !is_change_record(&object) {
-            return self.read_user_row(object);
-        }
-        let change = change_records::read_row(&object, self)?;
-        if change.is_deleted {
-            return Err(RejectReason::for_line(
-                "the row was deleted, but an import erases nobody; use `docent users erase`",
-            ));
-        }
-        change.mapper.read_user_row(change.row)
-    }
-
-    fn read_user_row(&self, object: JsonObject) -> Result<EntityUpdate<User>, RejectReason> {
-        let mut mapped = self.map_fields(object, &columns::USER_FIELDS, &USER_EXPORT_KEYS)?;
-        // In a file from another system these keys may be ordinary attributes. They are taken as fields only if their
-        // values have the types that an export writes.
-        let has_consent = mapped.fields.contains_key("consent");
-        for key in ["merged_into", "merged"] {
-            if let Some(value) = mapped.fields.remove(key) {
-                let has_export_type = if key == "merged" { value.is_array() } else { value.is_string() };
-                // A Parquet export has every column in every row, with null for a user who is not merged.
-                let is_exported_null = value.is_null() && has_consent;
-                let destination =
-                    if has_export_type || is_exported_null { &mut mapped.fields } else { &mut mapped.unmapped };
-                destination.insert(key.to_owned(), value);
-            }
-        }
-        consent_columns::extract_choices(mapped.into_update(json::user_from_object, &self.warnings)?, &self.warnings)
-    }
-
-    /// Returns the id of the item or user that an object describes, without checking the rest of it.
-    pub(crate) fn read_id(&self, object: &JsonObject, (field, synonyms): FieldSynonyms) -> Option<String> {
-        let mapped_path = self.map.iter().find(|(mapped, _)| mapped == field).map(|(_, path)| path.clone());
-        let path = mapped_path.or_else(|| find_key(object, field, synonyms))?;
-        match nested::get(object, &path)? {
-            Value::String(id) => Some(id.clone()),
-            Value::Number(number) => json::integer_digits(number).ok(),
-            _ => None,
-        }
     }
 
     /// Returns the `(field, key)` pairs by which an object would be read.
@@ -358,34 +247,9 @@ impl ObjectMapper {
         self.map.iter().any(|(_, path)| nested::starts_with_key(path, key))
     }
 
-    fn parse_year_or_time(&self, value: Value) -> Result<Value, String> {
-        let year_start_ms = match &value {
-            Value::String(text) => time::parse_year(text),
-            Value::Number(number) => {
-                json::integer_digits(number).ok().and_then(|digits| time::year_start_ms(digits.parse().ok()?))
-            }
-            _ => None,
-        };
-        match year_start_ms {
-            Some(time_ms) => Ok(json!(time_ms)),
-            None => self.parse_time(value),
-        }
-    }
-
-    fn parse_time(&self, value: Value) -> Result<Value, String> {
-        match &value {
-            Value::Number(number) => self.timestamp_parser.parse(&number.to_string()).map(|ms| json!(ms)),
-            Value::String(text) if !text.trim().is_empty() => {
-                self.timestamp_parser.parse_if_set(text).map(|ms| json!(ms))
-            }
-            Value::String(_) => Ok(Value::Null),
-            _ => Ok(value),
-        }
-    }
-
     /// Separates an object's keys into fields and unmapped keys. `export_keys` are taken as fields under their own
     /// names.
-    fn map_fields(
+    pub(crate) fn map_fields(
         &self,
         mut unmapped: JsonObject,
         synonyms_by_field: &[FieldSynonyms],
@@ -426,16 +290,16 @@ impl ObjectMapper {
 }
 
 /// An object whose keys have been matched to fields.
-struct MappedObject {
+pub(crate) struct MappedObject {
     /// The mapped values, by field name.
-    fields: JsonObject,
-    unmapped: JsonObject,
+    pub(crate) fields: JsonObject,
+    pub(crate) unmapped: JsonObject,
     /// Each field's key in the file.
     source_keys: Vec<(String, String)>,
 }
 
 impl MappedObject {
-    fn source_key(&self, field: &str) -> Option<&str> {
+    pub(crate) fn source_key(&self, field: &str) -> Option<&str> {
         self.source_keys.iter().find(|(name, _)| name == field).map(|(_, key)| key.as_str())
     }
 
@@ -447,68 +311,6 @@ impl MappedObject {
             }
         }
         Ok(())
-    }
-
-    fn convert_field(
-        &mut self,
-        field: &str,
-        convert: impl FnOnce(Value) -> Result<Value, String>,
-    ) -> Result<(), RejectReason> {
-        if let Some(value) = self.fields.get_mut(field) {
-            *value = convert(value.take()).map_err(|message| RejectReason::for_field(field, message))?;
-        }
-        Ok(())
-    }
-
-    /// Turns the remaining keys into attributes, and reads the record with `read_record`. Null removes an attribute,
-    /// and so does an empty text or list outside the `attributes` object.
-    fn into_update<T>(
-        mut self,
-        read_record: fn(JsonObject) -> Result<T, RejectReason>,
-        warnings: &ImportWarnings,
-    ) -> Result<EntityUpdate<T>, RejectReason> {
-        let own_attributes = self.fields.entry("attributes").or_insert(Value::Null);
-        let mut nested_values = Vec::new();
-        if let Value::Array(elements) = own_attributes
-            && elements.iter().all(Value::is_object)
-        {
-            nested_values.push(("attributes".to_owned(), own_attributes.take()));
-        }
-        let is_verbatim = own_attributes.is_object() && self.unmapped.is_empty();
-        if own_attributes.is_null() {
-            *own_attributes = Value::Object(JsonObject::new());
-        }
-        let mut removed = Vec::new();
-        // If `attributes` is not an object, `read_record` rejects the line.
-        if let Value::Object(attributes) = own_attributes {
-            for (key, value) in self.unmapped {
-                if let Some(reason) = unreadable_reason(&value) {
-                    warnings.record(format!("the field {key} is not used: {reason}"));
-                } else if value.is_object() || (value.is_array() && json::join_list(&value).is_none()) {
-                    nested_values.push((key, value));
-                } else {
-                    let is_empty = value == "" || value.as_array().is_some_and(Vec::is_empty);
-                    attributes.entry(key).or_insert(if is_empty { Value::Null } else { value });
-                }
-            }
-            nested_attributes::add_nested(attributes, nested_values, warnings);
-            removed.extend(attributes.iter().filter(|(_, value)| value.is_null()).map(|(key, _)| key.clone()));
-        }
-        let mut update = EntityUpdate { is_verbatim, ..EntityUpdate::new(read_record(self.fields)?) };
-        for name in removed {
-            update.remove_attribute(name);
-        }
-        Ok(update)
-    }
-}
-
-/// Returns the key under which an export writes a field of an item.
-fn exported_name(field: &str) -> &str {
-    match field {
-        "published" => "published_ms",
-        "available_from" => "available_from_ms",
-        "expires_at" => "expires_ms",
-        other => other,
     }
 }
 
@@ -522,20 +324,20 @@ impl KeyCandidates {
 
     /// Removes and returns the key that holds a field: the field's own name, or else the most preferred synonym. A field
     /// without synonyms has to be mapped.
-    fn take(&mut self, field: &str, synonyms: &[&[&str]]) -> Option<String> {
+    fn take(&mut self, field: &str, synonyms: &[&str]) -> Option<String> {
         if synonyms.is_empty() || self.0.is_empty() {
             return None;
         }
         let mut index = self.0.iter().position(|(key, _)| key == field);
         if index.is_none() {
-            let mut preferred_names = synonyms.iter().copied().flatten();
+            let mut preferred_names = names::each(synonyms);
             index = preferred_names.find_map(|synonym| self.0.iter().position(|(_, name)| name == synonym));
         }
         Some(self.0.remove(index?).0)
     }
 }
 
-fn find_key(object: &JsonObject, field: &str, synonyms: &[&[&str]]) -> Option<String> {
+fn find_key(object: &JsonObject, field: &str, synonyms: &[&str]) -> Option<String> {
     KeyCandidates::new(object).take(field, synonyms)
 }
 
@@ -555,76 +357,13 @@ fn list_mapping_hint(unmapped: &JsonObject) -> Option<String> {
     None
 }
 
-/// Parses a number that is written as text. Empty text is null, a yes is 1, and a no is 0.
-fn coerce_to_number(value: Value) -> Result<Value, String> {
-    match value.as_str().map(str::trim) {
-        None => Ok(value.as_bool().map_or(value, |is_yes| json!(u8::from(is_yes)))),
-        Some("") => Ok(Value::Null),
-        Some(text) => match text.parse::<f64>().ok().or_else(|| parse_verdict(text).map(f64::from)) {
-            Some(number) => Ok(json!(number)),
-            None => Err(format!("{:?} is not a number", messages::shorten_quote(text))),
-        },
-    }
-}
-
-/// Parses a context that is written as text, because tables often store JSON in a text column.
-fn coerce_context(value: Value) -> Result<Value, String> {
-    match &value {
-        Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
-        Value::String(text) => json::parse_value(text.as_bytes()).map_err(|reason| reason.message),
-        _ => Ok(value),
-    }
-}
-
-/// Converts a position to an integer. Decimals and partition columns arrive as text, and data frames write 3 as 3.0.
-fn coerce_position(value: Value) -> Value {
-    let digits = match &value {
-        Value::String(text) => Some(text.clone()),
-        Value::Number(number) => json::integer_digits(number).ok(),
-        _ => None,
-    };
-    digits.and_then(|digits| digits.parse::<u64>().ok()).map_or(value, Value::from)
-}
-
-/// Converts a flag that is written as text or as a number.
-fn coerce_taken_down(value: Value) -> Result<Value, String> {
-    match &value {
-        Value::String(text) if text.trim().is_empty() => Ok(Value::Null),
-        Value::String(text) => item_fields::parse_taken_down(text).map(Value::Bool).map_err(|reason| reason.message),
-        Value::Number(number) => Ok(json!(number.as_f64() != Some(0.0))),
-        _ => Ok(value),
-    }
-}
-
-/// Converts a number to text, and joins a list of texts with line breaks.
-fn coerce_to_text(value: Value) -> Value {
-    match value {
-        Value::Number(number) => json!(number.to_string()),
-        Value::Array(lines) if lines.iter().all(Value::is_string) => {
-            json!(lines.iter().filter_map(Value::as_str).collect::<Vec<_>>().join("\n"))
-        }
-        other => other,
-    }
-}
-
-/// Turns categories into a list of names; a text is read as in a delimited file. Returns `None` for objects without
-/// names.
-fn coerce_categories(value: Value) -> Option<Value> {
-    match value {
-        Value::String(text) => item_fields::parse_categories(&text).map(Value::from),
-        Value::Array(elements) => cells::element_names(&elements).map(Value::from),
-        Value::Number(number) => Some(json!([json::integer_digits(&number).unwrap_or_else(|_| number.to_string())])),
-        other => Some(other),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::test_support::owned_pairs;
 
     fn parse(line: &[u8]) -> JsonObject {
-        json::parse_object(line).unwrap()
+        crate::json::parse_object(line).unwrap()
     }
 
     fn mapper_with(map: &[(&str, &str)]) -> ObjectMapper {
@@ -695,7 +434,7 @@ mod tests {
         assert_eq!(item.item_id, "B0");
         assert_eq!(item.categories.len(), 2);
         assert_eq!(item.attributes["price"], "9.5");
-        assert_eq!(item.published_ms, time::year_start_ms(1999));
+        assert_eq!(item.published_ms, crate::time::year_start_ms(1999));
         assert_eq!(mapper.warnings.counts().len(), 1);
     }
 }

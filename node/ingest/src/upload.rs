@@ -17,12 +17,12 @@ mod layout;
 mod preview;
 mod reader;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod whole_file;
 
 pub use layout::MovieLensFile;
 pub use preview::{InspectedUpload, inspect_upload};
-pub use reader::{UploadReader, UploadRows};
+pub use reader::{OrderChunk, UploadReader, UploadRows};
 pub use whole_file::{MAX_DECOMPRESSED_BYTES, MAX_UPLOAD_INDEX_BYTES, is_compressed};
 
 use crate::error::IngestError;

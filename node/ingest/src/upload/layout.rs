@@ -1,10 +1,12 @@
 //! Validates the options of an upload, and detects what they leave open: the format and the columns.
 
 use super::to_api_error;
+use crate::catalog::CollectionAttributes;
+use crate::column_formats::{SettledFormats, UploadFormats};
 use crate::columns::{self, ColumnMapping, FieldSynonyms};
 use crate::csv::CsvDialect;
 use crate::detection::ReadingPlan;
-use crate::entities::EntityReadOptions;
+use crate::entities::{EntityReadOptions, ReadableEntity};
 use crate::events::EventDefaults;
 use crate::feeds::FeedOptions;
 use crate::file::{self, InputFile};
@@ -12,10 +14,10 @@ use crate::item_lists::CSV_EVENT_FIELDS;
 use crate::json::JsonObject;
 use crate::messages::shorten_quote;
 use crate::multi_item::MultiItemFormat;
-use crate::object_mapper::{self, ObjectMapper};
-use crate::object_reader::ObjectReader;
+use crate::object_mapper::ObjectMapper;
 use crate::orders::ORDER_FIELDS;
-use crate::records::{self, QuoteStyle};
+use crate::records::{self, QuoteStyle, TableStart};
+use crate::table::TableReader;
 use crate::time::{self, TimestampParser, TimestampUnit};
 use crate::{IngestError, folders, ga4, nested};
 use bytes::Bytes;
@@ -23,9 +25,11 @@ use docent_api::uploads::{
     ColumnUsage, ImportKind, MAX_FILE_NAME_BYTES, PreviewColumn, PreviewField, UploadFormat, UploadOptions,
     UploadQuoteStyle, UploadTimestampUnit, UploadedFile,
 };
+use docent_proto::v1::{Item, User};
+use docent_types::codec::FieldSince36;
 use docent_types::schema::{RATING, Schema};
 use docent_types::{Error, Result, codec, event};
-use encoding_rs::{Encoding, UTF_8};
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -36,8 +40,8 @@ const MAX_OPTIONS_BYTES: usize = 16 << 10;
 const MAX_LISTED_COLUMNS: usize = 200;
 /// The number of values that a preview shows of each column.
 const EXAMPLE_COUNT: usize = 3;
-/// The number of JSON lines whose keys are taken for the file's columns. Later lines may have other keys.
-const SAMPLED_OBJECTS: usize = 100;
+/// The number of rows from which the examples and the keys of JSON objects are taken. Later ones may have other keys.
+const SAMPLED_ROWS: usize = 100;
 
 /// The files of MovieLens, which are recognized by their headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +94,12 @@ pub(super) struct UploadLayout {
     pub(super) movielens_file: Option<MovieLensFile>,
     /// Has only the map of the options until the file has been sampled.
     pub(super) plan: ReadingPlan,
+    /// The attributes that the collection had at the start.
+    #[serde(with = "FieldSince36::<10>")]
+    pub(super) collection: Option<CollectionAttributes>,
+    /// The reader keeps these between two requests.
+    #[serde(skip)]
+    pub(super) formats: UploadFormats,
 }
 
 impl UploadLayout {
@@ -112,6 +122,8 @@ impl UploadLayout {
             delimiter: delimiter.to_owned(),
             encoding_name: encoding.name().to_owned(),
             movielens_file: None,
+            collection: None,
+            formats: UploadFormats::default(),
             plan: ReadingPlan { map: options.map.clone().into_iter().collect(), ..ReadingPlan::default() },
             options,
         };
@@ -123,14 +135,26 @@ impl UploadLayout {
         let looks_like_json = folders::is_json_lines(input.path()) || first_line.trim_start().starts_with('{');
         let detected_format = if looks_like_json { UploadFormat::Jsonl } else { UploadFormat::Csv };
         layout.format = layout.options.format.unwrap_or(detected_format);
-        if layout.delimiter.is_empty() {
-            layout.delimiter = records::peek_delimiter(&mut lines, layout.quote_style()).unwrap_or(",").to_owned();
-        }
+        let start = TableStart::find(&mut lines, &layout.delimiter, layout.quote_style());
+        layout.delimiter = start.delimiter;
+        let title_lines = if layout.has_header() { start.title_lines } else { 0 };
+        let settled = SettledFormats { title_lines, has_cr_line_ends: lines.has_cr_line_ends(), ..Default::default() };
+        *layout.formats.settled.lock() = settled;
         Ok(layout)
     }
 
     pub(super) fn encoding(&self) -> &'static Encoding {
         Encoding::for_label(self.encoding_name.as_bytes()).unwrap_or(UTF_8)
+    }
+
+    /// Returns the bytes that end a line. No supported encoding has them inside another character.
+    pub(super) fn line_break(&self) -> Vec<u8> {
+        let byte = if self.formats.settled.lock().has_cr_line_ends { b'\r' } else { b'\n' };
+        match self.encoding() {
+            encoding if encoding == UTF_16LE => vec![byte, 0],
+            encoding if encoding == UTF_16BE => vec![0, byte],
+            _ => vec![byte],
+        }
     }
 
     pub(super) fn has_header(&self) -> bool {
@@ -144,7 +168,8 @@ impl UploadLayout {
 
     /// Returns `text` as an input. `is_last` says whether the file ends with it.
     pub(super) fn input(&self, text: Bytes, is_last: bool) -> Result<InputFile, IngestError> {
-        let input = InputFile::from_chunk(&self.file.name, self.file.modified_ms, text, is_last)?;
+        let mut input = InputFile::from_chunk(&self.file.name, self.file.modified_ms, text, is_last)?;
+        input.upload_formats = Some(self.formats.clone());
         // An XML document may declare another encoding than the default.
         let is_default = self.options.encoding.is_none() && self.encoding() == UTF_8;
         Ok(self.plan.input(input.with_encoding((!is_default).then(|| self.encoding()))))
@@ -177,11 +202,16 @@ impl UploadLayout {
             Some(UploadTimestampUnit::Us) => TimestampUnit::Us,
             Some(UploadTimestampUnit::Ns) => TimestampUnit::Ns,
         };
-        TimestampParser { unit, formats: self.options.time_format.iter().cloned().collect() }
+        TimestampParser {
+            unit,
+            formats: self.options.time_format.iter().cloned().collect(),
+            ..TimestampParser::default()
+        }
     }
 
     pub(super) fn entity_options(&self) -> EntityReadOptions {
-        EntityReadOptions { dialect: self.dialect(), timestamp_parser: self.timestamp_parser() }
+        let collection = self.collection.clone().unwrap_or_default();
+        EntityReadOptions { dialect: self.dialect(), timestamp_parser: self.timestamp_parser(), collection }
     }
 
     pub(super) fn feed_options(&self, schema: &Schema, now_ms: i64) -> FeedOptions {
@@ -262,54 +292,17 @@ impl FileColumns {
     /// # Errors
     /// The header cannot be read.
     pub(super) fn read(layout: &UploadLayout, input: &InputFile) -> Result<FileColumns, IngestError> {
-        match layout.format {
-            UploadFormat::Csv => FileColumns::read_delimited(layout, input),
-            UploadFormat::Jsonl => FileColumns::read_objects(input),
-        }
-    }
-
-    fn read_delimited(layout: &UploadLayout, input: &InputFile) -> Result<FileColumns, IngestError> {
-        let mut records = layout.dialect().open_records(input)?;
-        let header = if layout.has_header() { Some(records::read_header(&mut records, input.name())?) } else { None };
-        let mut rows = Vec::new();
-        for _ in 0..EXAMPLE_COUNT {
-            let Ok(Some(record)) = records.next_record() else { break };
-            rows.extend(record.fields.ok());
-        }
-        let column_count = rows.iter().map(Vec::len).max().unwrap_or(0);
-        let names = header.unwrap_or_else(|| (1..=column_count).map(|number| number.to_string()).collect());
-        let mut examples = Vec::new();
-        for index in 0..names.len().min(MAX_LISTED_COLUMNS) {
-            examples.push(rows.iter().filter_map(|row| row.get(index)).map(|cell| shorten_quote(cell)).collect());
-        }
-        Ok(FileColumns { names, examples })
-    }
-
-    fn read_objects(input: &InputFile) -> Result<FileColumns, IngestError> {
-        let mut reader = ObjectReader::open(input)?;
-        let mut columns = FileColumns::default();
-        for _ in 0..SAMPLED_OBJECTS {
-            let Ok(Some(row)) = reader.next_object() else { break };
-            for (key, value) in row.record.unwrap_or_default() {
-                columns.add_example(key, &value);
+        let mut table = TableReader::open(input, &layout.dialect(), layout.format)?;
+        let mut examples = vec![Vec::new(); MAX_LISTED_COLUMNS];
+        for _ in 0..SAMPLED_ROWS {
+            let Ok(Some(row)) = table.next_row() else { break };
+            for (cell, examples) in row.record.iter().flatten().zip(&mut examples) {
+                if examples.len() < EXAMPLE_COUNT && !cell.is_empty() {
+                    examples.push(shorten_quote(cell));
+                }
             }
         }
-        Ok(columns)
-    }
-
-    fn add_example(&mut self, key: String, value: &Value) {
-        let index = self.names.iter().position(|name| *name == key).unwrap_or(self.names.len());
-        if index == MAX_LISTED_COLUMNS {
-            return;
-        }
-        if index == self.names.len() {
-            self.names.push(key);
-            self.examples.push(Vec::new());
-        }
-        if self.examples[index].len() < EXAMPLE_COUNT {
-            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            self.examples[index].push(shorten_quote(&text));
-        }
+        Ok(FileColumns { names: table.names, examples })
     }
 
     /// Recognizes a file of MovieLens, unless the options say to read it in another way.
@@ -406,8 +399,8 @@ fn usage_of_unmapped(name: &str, layout: &UploadLayout, kind: Option<ImportKind>
         (!is_json || layout.plan.has_orders()) && layout.options.context.iter().any(|column| column == name);
     match kind {
         Some(ImportKind::Events) if is_context => ColumnUsage::Context,
-        Some(ImportKind::Items) if is_json && object_mapper::ITEM_EXPORT_KEYS.contains(&name) => ColumnUsage::Field,
-        Some(ImportKind::Users) if is_json && object_mapper::USER_EXPORT_KEYS.contains(&name) => ColumnUsage::Field,
+        Some(ImportKind::Items) if is_json && Item::EXPORT_KEYS.contains(&name) => ColumnUsage::Field,
+        Some(ImportKind::Users) if is_json && User::EXPORT_KEYS.contains(&name) => ColumnUsage::Field,
         Some(ImportKind::Items | ImportKind::Users) if is_json || (layout.has_header() && !name.is_empty()) => {
             ColumnUsage::Attribute
         }

@@ -2,7 +2,7 @@
 /// One action of a user on an item, such as a view, a purchase or a rating.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Event {
-    /// 1 to 64 bytes. If it is empty, the node generates an id, and a retry cannot be recognized as a duplicate.
+    /// 1 to 256 bytes. If it is empty, the node generates an id, and a retry cannot be recognized as a duplicate.
     #[prost(string, tag = "1")]
     pub event_id: ::prost::alloc::string::String,
     /// If it is empty and `session_id` is not, the event is that of the user `session:ID`.

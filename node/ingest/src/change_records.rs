@@ -17,7 +17,7 @@ use serde_json::Value;
 /// The expiry by which a shard knows that an item without `available_from` has left the catalog.
 pub(crate) const LEFT_CATALOG_EXPIRY_MS: i64 = 0;
 /// The keys that Debezium may add to a row which it has taken out of its envelope itself.
-const DELETED_KEY: &str = "__deleted";
+pub(crate) const DELETED_KEY: &str = "__deleted";
 const OPERATION_KEY: &str = "__op";
 /// What Debezium writes for a large value that an update in PostgreSQL has not changed.
 const UNCHANGED_VALUE: &str = "__debezium_unavailable_value";
@@ -269,7 +269,7 @@ pub(crate) fn hide_item(item_id: Option<String>) -> Result<EntityUpdate<Item>, R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entities::{EntityReadOptions, open_items_jsonl};
+    use crate::entities::open_export;
     use crate::test_support::{owned_pairs, read_entities, temp_input};
     use serde_json::json;
 
@@ -303,7 +303,7 @@ mod tests {
             null
             {"id":7,"name":null,"__deleted":"true"}"#,
         );
-        let rows = read_entities(open_items_jsonl(input, &EntityReadOptions::default()).unwrap());
+        let rows = read_entities(open_export::<Item>(input).unwrap());
         assert_eq!(rows.len(), 2);
         for row in rows {
             assert_eq!(row.record.unwrap(), Item { item_id: "7".into(), expires_ms: Some(0), ..Item::default() });

@@ -9,7 +9,6 @@
 
 use crate::json::JsonObject;
 use crate::row::RejectReason;
-use docent_types::limits::MAX_EVENT_ID_BYTES;
 use serde_json::Value;
 
 /// The maximum number of events that one record becomes. They are all in memory at once.
@@ -233,10 +232,10 @@ fn value_bytes(value: &Value) -> usize {
 
 /// Returns the id of the event for element `index`, counted from 0, of the record that has the id `record_id`.
 ///
-/// The result has at most [`MAX_EVENT_ID_BYTES`] bytes. Changing it would make a repeated import add duplicates.
+/// The result has at most 64 bytes. Changing it would make a repeated import add duplicates.
 pub fn element_event_id(record_id: &str, index: usize) -> String {
     let id = format!("{record_id}#{index}");
-    if id.len() <= MAX_EVENT_ID_BYTES {
+    if id.len() <= 64 {
         return id;
     }
     blake3::hash(id.as_bytes()).to_hex()[..32].to_owned()

@@ -28,14 +28,14 @@ use docent_types::placement::{MoveCause, NodeState, PlacementChange};
 use docent_types::schema::attribute::AttributeType;
 use docent_types::schema::feature::{FeatureMeasure, FeatureScope};
 use docent_types::schema::measure::ValueMeasure;
-use docent_types::schema::{FeedbackKind, HidePolicy};
+use docent_types::schema::{FeedbackKind, HidePolicy, orders};
 use docent_types::split::{
     SplitCommand, SplitCommandOutcome, SplitCopyMilestone, SplitProgressStep, SplitReport, SplitState, SplitTarget,
 };
 use docent_types::study::SearchRange;
 use docent_types::training::{HoldoutSplit, SettingValue};
 use docent_types::user::User;
-use docent_types::{ErrorKind, Keyspace, ShardId, UserId, experiment};
+use docent_types::{ErrorKind, Keyspace, ShardId, UserId, experiment, order};
 use serde::Deserialize;
 use serde_reflection::{ContainerFormat, Format, Named, Registry, Tracer, TracerConfig, VariantFormat};
 use std::collections::BTreeSet;
@@ -92,6 +92,8 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
         SplitPhase
     );
     inner!(docent_types::command::DeletionReason);
+    inner!(order::OrderTime, order::OrderStatus, order::Extent, order::LineKey, order::OrderChange);
+    inner!(orders::StatusMeaning, orders::AmountMeaning, docent_types::checkout::EventSender);
     inner!(docent_types::append::AppendPolicy, docent_types::append::FoldStep);
     inner!(MergeStep, VisitorState, shard::SnapshotStep);
     inner!(docent_types::purge::PurgeReport);

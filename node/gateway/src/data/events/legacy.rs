@@ -13,10 +13,11 @@ use docent_types::upgrade::Feature;
 /// Returns the command that must come before a replacement, if there is one.
 ///
 /// A row without a time gets a later one whenever it is read. A replacement compares that time with its user's erasure,
-/// and so would bring the row back. This append does not, but it keeps what is stored.
+/// and so would bring the row back. It also rejects a deleted event that a client sends again with a later time of its
+/// own. This append does neither, but it keeps what is stored.
 pub(super) fn source_append(events: &[Event], policy: AppendPolicy) -> Option<UserCommand> {
     let is_needed = policy == AppendPolicy::Replace
-        && events.iter().any(|event| event.line_time_ms() < event.timestamp_ms)
+        && events.iter().any(|event| event.import.is_none() || event.line_time_ms() < event.timestamp_ms)
         && events.iter().all(|event| !event.is_line_state())
         && events.iter().all(|event| event.origin.is_undated || !event.origin.is_dated_on_arrival);
     is_needed.then(|| UserCommand::Append { events: events.to_vec(), received_ms: SOURCE_APPEND_RECEIVED_MS })

@@ -304,10 +304,20 @@ async fn a_remembered_failure_does_not_block_the_retry_of_a_batch() {
 
 #[tokio::test]
 async fn before_an_upgrade_is_finalized_undated_rows_are_first_sent_as_those_of_a_source() {
-    let fake = FakeCluster::new();
-    fake.state().metadata.upgrade.finalized_format = Some(codec::MIN_PEER_FORMAT);
     let mut events = imported_events();
     events[0].context.insert(legacy::reserved_keys::UNDATED_KEY.to_owned(), "1".to_owned());
+    assert_first_sent_as_rows(events).await;
+}
+
+#[tokio::test]
+async fn before_an_upgrade_is_finalized_the_shard_sees_the_own_times_of_a_clients_replacements() {
+    let events = imported_events().into_iter().map(|event| EventInput { import: None, ..event });
+    assert_first_sent_as_rows(events.collect()).await;
+}
+
+async fn assert_first_sent_as_rows(events: Vec<EventInput>) {
+    let fake = FakeCluster::new();
+    fake.state().metadata.upgrade.finalized_format = Some(codec::MIN_PEER_FORMAT);
     assert_eq!(import(&fake, 7, events).await, ["accepted", "accepted", "duplicate"]);
     let source_appends = fake.requests(|request| match request {
         ShardRequest::WriteUsers { command, .. } => match command.innermost() {

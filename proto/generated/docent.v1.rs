@@ -2893,7 +2893,7 @@ pub struct PrepareOrderImportRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PrepareOrderImportResponse {
-    /// Those of `item_ids` that exist, without their descriptions.
+    /// Those of `item_ids` that exist, without their descriptions and their values above 2,048 bytes.
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<Item>,
     /// With `checks_clicks`: whether lists have recent clicks, to which orders would be credited.

@@ -44,7 +44,7 @@ pub(crate) struct SettledFormats {
 impl SettledFormats {
     /// Keeps only what a reader would not assume anyway.
     pub(crate) fn forget_ordinary(&mut self) {
-        self.numbers.retain(|_, format| *format == NumberFormat::Comma);
+        self.numbers.retain(|_, format| matches!(format, NumberFormat::Comma | NumberFormat::Mixed));
         self.times.retain(|_, format| !format.is_ordinary());
     }
 }
@@ -65,6 +65,8 @@ struct SampledRows {
     names: Vec<String>,
     rows: Vec<(u64, Vec<String>)>,
     delimiter: String,
+    /// For each column, whether it has numbers of a workbook such as 1.299, whose point is known to mark decimals.
+    is_typed: Vec<bool>,
     /// Whether the file has further rows.
     is_partial: bool,
 }
@@ -172,17 +174,22 @@ impl ColumnFormats {
             let may_be_lists = matches!(sample.delimiter.as_str(), "" | ",");
             let is_numeric = cells.iter().any(|(_, cell)| cell.contains(','))
                 && cells.iter().all(|(_, cell)| evidence(cell).is_some())
-                && (!may_be_lists || vote_on_numbers(&cells) == Some(NumberFormat::Point));
+                && (!may_be_lists || sample.is_typed[index] || vote_on_numbers(&cells) == Some(NumberFormat::Point));
             if !is_numeric {
                 return None;
             }
         }
-        self.numbers(name).ok().filter(|format| matches!(format, NumberFormat::Comma | NumberFormat::Point))
+        self.numbers(name)
+            .ok()
+            .filter(|format| matches!(format, NumberFormat::Comma | NumberFormat::Point | NumberFormat::Mixed))
     }
 
     fn settle_numbers(&self, sample: &SampledRows, index: usize, cells: &[SampledCell<'_>]) -> NumberFormat {
-        if let Some(format) = vote_on_numbers(cells) {
-            return format;
+        match vote_on_numbers(cells) {
+            None | Some(NumberFormat::Point) if sample.is_typed[index] => return NumberFormat::Point,
+            Some(_) if sample.is_typed[index] => return NumberFormat::Mixed,
+            Some(format) => return format,
+            None => {}
         }
         let has = |wanted: SeparatorEvidence| cells.iter().any(|(_, cell)| evidence(cell) == Some(wanted));
         let has_commas = has(SeparatorEvidence::Ambiguous(','));
@@ -326,7 +333,8 @@ impl ColumnFormats {
     fn read_sample(&self) -> Option<SampledRows> {
         let mut table = self.open_table()?;
         let (rows, is_partial) = table.read_sample(MAX_SAMPLE_ROWS, MAX_SAMPLE_BYTES);
-        Some(SampledRows { rows, is_partial, delimiter: table.delimiter().to_owned(), names: table.names })
+        let is_typed = (0..table.names.len()).map(|index| table.has_typed_numbers(index)).collect();
+        Some(SampledRows { rows, is_typed, is_partial, delimiter: table.delimiter().to_owned(), names: table.names })
     }
 
     /// Returns what `judge` says about the first cell of a column that it has an answer for, also beyond the sample.

@@ -53,6 +53,8 @@ pub enum NumberFormat {
     Comma,
     /// Both may occur, so `1.299` is as ambiguous as `1,299`.
     Varied,
+    /// The numbers of a workbook, which have a point, stand among texts with a decimal comma.
+    Mixed,
 }
 
 /// A number, and the currency that was written with it.
@@ -70,7 +72,7 @@ impl NumberFormat {
     /// # Errors
     /// Returns a message for the user if the text is no number, is ambiguous, or contradicts this format.
     pub fn parse<T: FromStr>(self, text: &str) -> Result<T, String> {
-        let may_have_point = matches!(self, NumberFormat::Unknown | NumberFormat::Point);
+        let may_have_point = matches!(self, NumberFormat::Unknown | NumberFormat::Point | NumberFormat::Mixed);
         let is_plain = text.bytes().all(|byte| byte.is_ascii_digit() || (byte == b'.' && may_have_point));
         if is_plain && let Ok(number) = text.parse() {
             return Ok(number);
@@ -168,14 +170,14 @@ impl WrittenNumber {
 
     /// Returns the decimal separator in a column of this `format`, or the rest of a sentence about the number.
     fn decimal_separator(&self, format: NumberFormat) -> Result<char, String> {
-        use NumberFormat::{Comma, Point, Unknown};
+        use NumberFormat::{Comma, Mixed, Point, Unknown};
         match (self.evidence, format) {
             (SeparatorEvidence::Certain(Point), Comma) => Err("contradicts the decimal comma of its column".to_owned()),
             (SeparatorEvidence::Certain(Comma), Point) => Err("contradicts the decimal point of its column".to_owned()),
             (SeparatorEvidence::Certain(Comma), _) | (SeparatorEvidence::Ambiguous(_), Comma) => Ok(','),
             (SeparatorEvidence::Whole | SeparatorEvidence::Certain(_), _) | (_, Point) => Ok('.'),
             _ if self.has_point_currency() => Ok('.'),
-            (SeparatorEvidence::Ambiguous('.'), Unknown) if self.currency.is_none() => Ok('.'),
+            (SeparatorEvidence::Ambiguous('.'), Unknown | Mixed) if self.currency.is_none() => Ok('.'),
             (SeparatorEvidence::Ambiguous(separator), _) => Err(format!(
                 "is ambiguous: it could be {} or {}",
                 self.body.replace(separator, ""),

@@ -2,6 +2,8 @@
 //!
 //! The `csv` crate is not used, because it would read the rest of the file into one field after an unclosed quote. Here
 //! such a quote rejects only its own line, and every record knows the line on which it starts.
+//!
+//! In the text of a workbook's sheet, empty quotes precede a number whose point could pass for a grouping: `""1.299`.
 
 use crate::error::{IngestError, Result};
 use crate::file::PartitionColumn;
@@ -10,6 +12,7 @@ use crate::row::RejectReason;
 use crate::table_layout::{MAX_HEAD_ROWS, RowJudge, RowRole, find_header, usual_name_count};
 use crate::warnings::ImportWarnings;
 use docent_api::uploads::MAX_DELIMITER_BYTES;
+use std::collections::BTreeSet;
 
 /// The maximum number of lines and bytes of a record with line breaks. Beyond them, its quote counts as unclosed.
 const MAX_RECORD_LINES: usize = 5_000;
@@ -62,6 +65,8 @@ pub struct DelimitedReader {
     searched_until: u64,
     /// The memory of an earlier record, for the next one.
     spare_fields: Vec<String>,
+    /// The columns in which a workbook has marked a number so far.
+    pub(crate) typed_columns: BTreeSet<usize>,
 }
 
 impl DelimitedReader {
@@ -78,6 +83,7 @@ impl DelimitedReader {
             max_record_lines: MAX_RECORD_LINES,
             searched_until: 0,
             spare_fields: Vec::new(),
+            typed_columns: BTreeSet::new(),
         }
     }
 
@@ -159,7 +165,7 @@ impl DelimitedReader {
         let spare_fields = std::mem::take(&mut self.spare_fields);
         let mut fields = match first.text() {
             Err(reason) => Err(reason),
-            Ok(text) => match split_into(spare_fields, text, &self.delimiter, self.quotes) {
+            Ok(text) => match split_into(spare_fields, text, &self.delimiter, self.quotes, &mut self.typed_columns) {
                 Some(fields) => Ok(fields),
                 None => self.parse_multiline_record(&first)?,
             },
@@ -186,7 +192,8 @@ impl DelimitedReader {
                 text.contains('"') && split_fields(&format!("\"{text}"), &self.delimiter, self.quotes).is_some();
             if closes_quote {
                 let record = self.join_lines(first, lines_searched)?;
-                return Ok(split_fields(&record, &self.delimiter, self.quotes).ok_or_else(unclosed_quote));
+                let fields = split_into(Vec::new(), &record, &self.delimiter, self.quotes, &mut self.typed_columns);
+                return Ok(fields.ok_or_else(unclosed_quote));
             }
             self.searched_until = next.number;
         }
@@ -304,11 +311,17 @@ impl TableStart {
 ///
 /// As in the `csv` crate, text after a closing quote is kept. Splitting stops at one field more than a record may have.
 pub fn split_fields(text: &str, delimiter: &str, quotes: QuoteStyle) -> Option<Vec<String>> {
-    split_into(Vec::new(), text, delimiter, quotes)
+    split_into(Vec::new(), text, delimiter, quotes, &mut BTreeSet::new())
 }
 
-/// Like [`split_fields`], but overwrites `fields`.
-fn split_into(mut fields: Vec<String>, text: &str, delimiter: &str, quotes: QuoteStyle) -> Option<Vec<String>> {
+/// Like [`split_fields`], but overwrites `fields`, and adds the indexes of marked numbers to `typed_columns`.
+fn split_into(
+    mut fields: Vec<String>,
+    text: &str,
+    delimiter: &str,
+    quotes: QuoteStyle,
+    typed_columns: &mut BTreeSet<usize>,
+) -> Option<Vec<String>> {
     let mut rest = text;
     let mut count = 0;
     while count <= MAX_FIELDS {
@@ -322,6 +335,9 @@ fn split_into(mut fields: Vec<String>, text: &str, delimiter: &str, quotes: Quot
             && let Some(quoted) = rest.strip_prefix('"')
         {
             rest = read_quoted(quoted, quotes, field)?;
+            if field.is_empty() && rest.starts_with(|c: char| c.is_ascii_digit() || c == '-') {
+                typed_columns.insert(count - 1);
+            }
         } else if quotes != QuoteStyle::None && rest.starts_with(' ') && delimiter != " " {
             rest = read_padded_quoted(rest, delimiter, quotes, field).unwrap_or(rest);
         }
@@ -509,6 +525,6 @@ mod tests {
     #[test]
     fn nothing_of_a_recycled_record_shows_in_the_next() {
         let earlier = vec!["earlier".to_owned(); 4];
-        assert_eq!(split_into(earlier, "\"a\",", ",", QuoteStyle::Doubled).unwrap(), ["a", ""]);
+        assert_eq!(split_into(earlier, "\"a\",", ",", QuoteStyle::Doubled, &mut BTreeSet::new()).unwrap(), ["a", ""]);
     }
 }

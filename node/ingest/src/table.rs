@@ -84,6 +84,11 @@ impl TableReader {
         if let RowFormat::Delimited(records) = &self.rows { records.delimiter() } else { "" }
     }
 
+    /// Returns true if a workbook has marked a number in this column so far.
+    pub(crate) fn has_typed_numbers(&self, index: usize) -> bool {
+        matches!(&self.rows, RowFormat::Delimited(records) if records.typed_columns.contains(&index))
+    }
+
     /// Returns the cells of the next row, or the reason why its line is rejected.
     pub fn next_row(&mut self) -> Result<Option<SourceRow<Vec<String>>>> {
         match &mut self.rows {

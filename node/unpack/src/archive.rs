@@ -1,7 +1,7 @@
 //! Tells a zip archive from a workbook, and writes the files of an archive.
 
 use crate::workbook::write_sheets;
-use crate::{COMPOUND_FILE_MAGIC, Part, PartWriter, UnpackLimits, WORKBOOK_ENDINGS, too_large_error};
+use crate::{COMPOUND_FILE_MAGIC, Contents, PartWriter, UnpackLimits, WORKBOOK_ENDINGS, too_large_error};
 use calamine::{Ods, Reader, Sheets, Xls, Xlsb, Xlsx, XlsxError};
 use std::io::{self, Cursor, Read, Seek, Write};
 use zip::ZipArchive;
@@ -16,14 +16,21 @@ pub(crate) fn write_parts(
     input: &mut dyn SeekableInput,
     limits: UnpackLimits,
     output: &mut dyn Write,
-) -> io::Result<Vec<Part>> {
-    let mut writer = PartWriter { output, limits, parts: Vec::new(), inflated_bytes: 0, written_bytes: 0 };
+) -> io::Result<Contents> {
+    let mut writer = PartWriter {
+        output,
+        limits,
+        parts: Vec::new(),
+        hidden_sheets: Vec::new(),
+        inflated_bytes: 0,
+        written_bytes: 0,
+    };
     write_file(input, None, &mut writer)?;
     writer.flush()?;
     if writer.parts.is_empty() {
         return Err(io::Error::other("it has no file, and no visible sheet with cells"));
     }
-    Ok(writer.parts)
+    Ok(Contents { parts: writer.parts, hidden_sheets: writer.hidden_sheets })
 }
 
 /// Writes the parts of the outermost file, or of the workbook that has `entry_name` in it.
@@ -58,7 +65,13 @@ fn write_file(input: &mut dyn SeekableInput, entry_name: Option<&str>, writer: &
     };
 
     let first_part = writer.parts.len();
+    let first_hidden = writer.hidden_sheets.len();
     write_sheets(workbook, writer)?;
+    if let Some(entry_name) = entry_name {
+        for name in &mut writer.hidden_sheets[first_hidden..] {
+            *name = format!("{entry_name}/{name}");
+        }
+    }
     let sheets = &mut writer.parts[first_part..];
     if let [only_sheet] = sheets {
         only_sheet.name = entry_name.unwrap_or_default().to_owned();

@@ -7,7 +7,7 @@
 //! ends by writing their list, or the error, to its standard error.
 
 use crate::archive::write_parts;
-use crate::{Part, UnpackLimits};
+use crate::{Contents, UnpackLimits};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -36,7 +36,7 @@ pub enum PackedFile<'a> {
 
 #[derive(Serialize, Deserialize)]
 enum ChildReport {
-    Parts(Vec<Part>),
+    Unpacked(Contents),
     TooLarge(String),
     Unreadable(String),
 }
@@ -48,7 +48,7 @@ enum ChildReport {
 /// # Errors
 /// `FileTooLarge` if a limit is exceeded, and another kind if the file is damaged, protected or empty, or if `output`
 /// fails. Messages call the file "it".
-pub fn unpack(file: PackedFile<'_>, limits: UnpackLimits, output: &mut dyn Write) -> io::Result<Vec<Part>> {
+pub fn unpack(file: PackedFile<'_>, limits: UnpackLimits, output: &mut dyn Write) -> io::Result<Contents> {
     if !CAN_START_CHILD.load(Relaxed) {
         return match file {
             PackedFile::File(file) => write_parts(&mut BufReader::new(file), limits, output),
@@ -81,7 +81,7 @@ pub fn unpack(file: PackedFile<'_>, limits: UnpackLimits, output: &mut dyn Write
     copied.transpose()?;
     let ended = ended.map_err(|_| io::Error::other("waiting for the child process failed"))??;
     match serde_json::from_slice(&ended.stderr) {
-        Ok(ChildReport::Parts(parts)) => Ok(parts),
+        Ok(ChildReport::Unpacked(contents)) => Ok(contents),
         Ok(ChildReport::TooLarge(message)) => Err(io::Error::new(ErrorKind::FileTooLarge, message)),
         Ok(ChildReport::Unreadable(message)) => Err(io::Error::other(message)),
         // Without an exit code, a signal has ended the child, as it does at either limit.
@@ -102,7 +102,7 @@ pub fn run_if_child() {
         return;
     }
     let report = match unpack_standard_input(&arguments.next().unwrap_or_default().to_string_lossy()) {
-        Ok(parts) => ChildReport::Parts(parts),
+        Ok(contents) => ChildReport::Unpacked(contents),
         Err(error) if matches!(error.kind(), ErrorKind::FileTooLarge | ErrorKind::OutOfMemory) => {
             ChildReport::TooLarge(error.to_string())
         }
@@ -112,7 +112,7 @@ pub fn run_if_child() {
     std::process::exit(i32::from(!matches!(written, Ok(Ok(())))));
 }
 
-fn unpack_standard_input(limits: &str) -> io::Result<Vec<Part>> {
+fn unpack_standard_input(limits: &str) -> io::Result<Contents> {
     let limits: UnpackLimits = serde_json::from_str(limits)?;
     // A core dump would put personal data on the disk.
     for (resource, wanted) in [

@@ -22,6 +22,8 @@ const ZIP_MAGIC: &[u8] = b"PK\x03\x04";
 const COMPOUND_FILE_MAGIC: &[u8] = &[0xd0, 0xcf, 0x11, 0xe0];
 /// The endings of the workbooks that an archive may hold.
 pub const WORKBOOK_ENDINGS: [&str; 5] = [".xlsx", ".xlsm", ".xlsb", ".xls", ".ods"];
+/// The most hidden sheets that a note names.
+const MAX_LISTED_SHEETS: usize = 20;
 
 /// Returns true for the first four bytes of a workbook or a zip archive.
 pub fn is_packed(head: &[u8]) -> bool {
@@ -70,11 +72,29 @@ pub struct Part {
     pub bytes: std::ops::Range<u64>,
 }
 
+/// What a workbook or an archive holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contents {
+    pub parts: Vec<Part>,
+    /// The names of the sheets that are left out because they are hidden, in the form of [`Part::name`].
+    pub hidden_sheets: Vec<String>,
+}
+
+impl Contents {
+    /// Returns the note that tells the user of the hidden sheets, if there are any. It does not name the file.
+    pub fn hidden_sheets_note(&self) -> Option<String> {
+        let listed = self.hidden_sheets.chunks(MAX_LISTED_SHEETS).next()?;
+        let more = if listed.len() < self.hidden_sheets.len() { " and more" } else { "" };
+        Some(format!("skipped the hidden sheets {listed:?}{more}; unhide a sheet to import it"))
+    }
+}
+
 /// Receives the parts of a file, one after the other, and enforces the limits on them.
 struct PartWriter<'a> {
     output: &'a mut dyn Write,
     limits: UnpackLimits,
     parts: Vec<Part>,
+    hidden_sheets: Vec<String>,
     inflated_bytes: u64,
     written_bytes: u64,
 }

@@ -42,7 +42,7 @@ fn xlsx(properties: &str, sheets: &[(&str, &str)]) -> Vec<u8> {
 
 fn parts(file: &[u8]) -> std::io::Result<Vec<(String, String)>> {
     let mut output = Vec::new();
-    let parts = unpack(PackedFile::Bytes(file), UnpackLimits::UPLOAD, &mut output)?;
+    let parts = unpack(PackedFile::Bytes(file), UnpackLimits::UPLOAD, &mut output)?.parts;
     let text = |bytes: std::ops::Range<u64>| String::from_utf8_lossy(&output[bytes.start as usize..bytes.end as usize]);
     Ok(parts.into_iter().map(|part| (part.name, text(part.bytes).into_owned())).collect())
 }
@@ -62,8 +62,10 @@ fn typed_cells_keep_their_meaning() {
         ("", "<c><v>4.006381333931E+12</v></c>", "4006381333931"),
         ("", "<c><v>1234567890123456</v></c>", "1234567890123456"),
         ("", "<c><v>1.23456789012345E+17</v></c>", "1.23456789012345E+17"),
-        ("", "<c><v>1.299</v></c>", "1.299"),
-        ("", r#"<c><v>1.299</v></c><c t="inlineStr"><is><t>12,50</t></is></c>"#, r#"1.2990,"12,50""#),
+        ("", "<c><v>1.299</v></c>", r#"""1.299"#),
+        ("", "<c><v>1234.299</v></c>", "1234.299"),
+        ("", r#"<c t="inlineStr"><is><t>1.299</t></is></c>"#, "1.299"),
+        ("", r#"<c><v>1.299</v></c><c t="inlineStr"><is><t>12,50</t></is></c>"#, r#"""1.299,"12,50""#),
         ("", "<c><f>0.1+0.2</f><v>0.30000000000000004</v></c>", "0.3"),
         ("", "<c><f>B1*C1</f><v></v></c>", "#UNCALCULATED!"),
         ("", r#"<c t="e"><f>1/0</f><v>#DIV/0!</v></c>"#, "#DIV/0!"),
@@ -84,6 +86,19 @@ fn rows_keep_their_numbers_and_sheets_without_a_visible_cell_are_left_out() {
     let sheets =
         [(r#"name="Z""#, rows), (r#"name="E""#, ""), (r#"name="H" state="hidden""#, one), (r#"name="A""#, one)];
     assert_eq!(parts(&xlsx("", &sheets)).unwrap(), owned(&[("Z", ",,,\n,1,,\n,,,\n2,,,3\n"), ("A", "1\n")]));
+}
+
+#[test]
+fn hidden_sheets_are_named() {
+    let note = |file: &[u8]| {
+        unpack(PackedFile::Bytes(file), UnpackLimits::UPLOAD, &mut Vec::new()).unwrap().hidden_sheets_note()
+    };
+    let one = "<row><c><v>1</v></c></row>";
+    let sheets = [(r#"name="A""#, one), (r#"name="B" state="hidden""#, one), (r#"name="C" state="veryHidden""#, one)];
+    assert_eq!(note(&xlsx("", &sheets[..1])), None);
+    let workbook = xlsx("", &sheets);
+    assert!(note(&workbook).unwrap().contains(r#"hidden sheets ["B", "C"];"#));
+    assert!(note(&zip(&[("shop.xlsx", &workbook)])).unwrap().contains(r#"["shop.xlsx/B", "shop.xlsx/C"]"#));
 }
 
 #[test]

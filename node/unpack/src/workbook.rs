@@ -18,7 +18,11 @@ type Position = (u32, u32);
 /// Writes the visible sheets that have cells. Each is read twice, so that its width and size are known beforehand.
 pub(crate) fn write_sheets(mut workbook: Workbook<'_>, writer: &mut PartWriter<'_>) -> io::Result<()> {
     for sheet in workbook.sheets_metadata().to_vec() {
-        if sheet.typ != SheetType::WorkSheet || sheet.visible != SheetVisible::Visible {
+        if sheet.typ != SheetType::WorkSheet {
+            continue;
+        }
+        if sheet.visible != SheetVisible::Visible {
+            writer.hidden_sheets.push(sheet.name);
             continue;
         }
         let in_sheet = |error: io::Error| io::Error::new(error.kind(), format!("sheet {}: {error}", sheet.name));
@@ -38,14 +42,11 @@ struct SheetExtent {
     column_count: u32,
     text_bytes: u64,
     uncalculated: Vec<Position>,
-    /// Whether a text such as `12,50` or `27.11.2026` could make a reader take the point of a number for a grouping.
-    has_numbers_as_text: bool,
 }
 
 impl SheetExtent {
     fn add(&mut self, (row, column): Position, value: &Data, writer: &PartWriter<'_>) -> io::Result<()> {
         let text_bytes = if let Data::String(text) = value { text.len() } else { 1 };
-        self.has_numbers_as_text |= matches!(value, Data::String(text) if is_separated_number(text));
         self.row_count = self.row_count.max(row.saturating_add(1));
         self.column_count = self.column_count.max(column.saturating_add(1));
         self.text_bytes += text_bytes as u64;
@@ -83,12 +84,6 @@ fn measure(workbook: &mut Workbook<'_>, name: &str, writer: &PartWriter<'_>) -> 
         })?;
     }
     Ok(extent)
-}
-
-/// Returns true for digits with a point or a comma between them, and no more letters than a currency has.
-fn is_separated_number(text: &str) -> bool {
-    let has_separator = |bytes: &[u8]| matches!(bytes, [b'0'..=b'9', b'.' | b',', b'0'..=b'9']);
-    text.chars().filter(|c| c.is_alphabetic()).nth(3).is_none() && text.as_bytes().windows(3).any(has_separator)
 }
 
 fn is_blank(value: &Data) -> bool {
@@ -132,7 +127,6 @@ fn write_sheet(workbook: &mut Workbook<'_>, name: &str, extent: SheetExtent, out
     visit_cells(workbook, name, &mut |position, value, padded_digits| {
         let text = match uncalculated.next_if_eq(&position) {
             Some(_) => UNCALCULATED.into(),
-            None if extent.has_numbers_as_text && has_three_decimals(value) => cell_text(value, padded_digits) + "0",
             None => cell_text(value, padded_digits),
         };
         if text.is_empty() {
@@ -142,6 +136,10 @@ fn write_sheet(workbook: &mut Workbook<'_>, name: &str, extent: SheetExtent, out
             return Err(io::Error::other("its cells are out of order"));
         }
         table.advance_to(position)?;
+        // Empty quotes add nothing to the text of a cell, but tell the reader of tables that its point marks decimals.
+        if matches!(value, Data::Float(_)) && could_be_thousands(&text) {
+            table.output.write_all(b"\"\"")?;
+        }
         // Any character that could pass for the delimiter is quoted.
         if text.contains([',', ';', '|', '\t', '"', '\r', '\n']) {
             write!(table.output, "\"{}\"", text.replace('"', "\"\""))
@@ -205,11 +203,10 @@ fn number_text(number: f64, padded_digits: usize) -> String {
     rounded.to_string()
 }
 
-/// Returns true for a number such as 1.299, which could be read as a thousand and 299 without a further digit.
-fn has_three_decimals(value: &Data) -> bool {
-    let Data::Float(number) = value else { return false };
-    let text = number_text(*number, 0);
-    (1.0..1_000.0).contains(&number.abs()) && text.find('.').is_some_and(|at| text.len() - at == 4)
+/// Returns true for a number such as 1.299, which as a text could be a thousand and 299.
+fn could_be_thousands(number: &str) -> bool {
+    let parts = number.trim_start_matches('-').split_once('.');
+    parts.is_some_and(|(whole, decimals)| whole != "0" && whole.len() <= 3 && decimals.len() == 3)
 }
 
 /// Writes a date, a time of day or both as in ISO 8601, without a zone. A duration may have more than 24 hours.

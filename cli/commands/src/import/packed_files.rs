@@ -64,7 +64,7 @@ fn open_parts(
     wanted: &Path,
     report: &mut ImportReport,
 ) -> Result<Vec<InputFile>> {
-    let files = Arc::new(PartFiles::unpack(packed, path)?);
+    let files = Arc::new(PartFiles::unpack(packed, path, report)?);
     if files.kind(wanted).is_err() {
         let names = files.parts.keys().map(|path| path.to_string_lossy().into_owned());
         return Err(CliError::usage(format!("there is no {}", wanted.display()))
@@ -169,7 +169,7 @@ struct PartFiles {
 }
 
 impl PartFiles {
-    fn unpack(packed: &InputFile, path: &InputPath) -> Result<PartFiles> {
+    fn unpack(packed: &InputFile, path: &InputPath, report: &mut ImportReport) -> Result<PartFiles> {
         let create = || tempfile::tempfile().map_err(|error| write_error(&error));
         let (mut copy, mut output) = (create()?, create()?);
         let limits = UnpackLimits::COMMAND;
@@ -179,16 +179,17 @@ impl PartFiles {
             Ok(_) => docent_unpack::unpack(PackedFile::File(copy), limits, &mut output),
             Err(error) => Err(error),
         };
-        let parts = unpacked.map_err(|error| match error.kind() {
+        let contents = unpacked.map_err(|error| match error.kind() {
             ErrorKind::StorageFull => write_error(&error),
             ErrorKind::FileTooLarge => CliError::failed(format!("{path} is too large: {error}"))
                 .with_hint("unpack an archive yourself; in a workbook, delete stray cells, or save its sheets as CSV"),
             _ => CliError::failed(format!("cannot read {path} as a workbook or a zip archive: {error}")),
         })?;
+        report.add_plan_notes(Vec::from_iter(contents.hidden_sheets_note().map(|note| format!("{path}: {note}"))));
 
         let output = TemporaryFile::new(output, 0, packed.modified_ms());
         let mut files = PartFiles { parts: BTreeMap::new(), sheets: BTreeSet::new() };
-        for part in parts {
+        for part in contents.parts {
             let part_path = if part.name.is_empty() { path.clone() } else { path.join(&part.name) };
             let part_path = part_path.as_path().to_owned();
             if part.is_sheet {

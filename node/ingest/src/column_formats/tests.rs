@@ -274,3 +274,23 @@ fn only_what_is_no_record_is_left_out() {
     let (_, warnings) = read(format!("{table}Summe,,7\n").as_bytes(), UploadFormat::Csv).unwrap();
     assert_eq!(warnings.counts()["the line is a row of totals, and is left out"], 1);
 }
+
+#[test]
+fn a_number_of_a_workbook_keeps_its_digits_and_its_point_beside_texts_with_commas() {
+    for other_value in ["\"12,50\"", "12.5"] {
+        let text = format!(
+            "user_id,item_id,value,timestamp,weight\nu,\"\"1.299,\"\"1.299,27.11.2023,\"2,5\"\nu,b,{other_value},28.11.2023,3\n"
+        );
+        let events: Vec<Event> = read_csv(&text).into_iter().map(Result::unwrap).collect();
+        assert_eq!((events[0].item_id.as_str(), events[0].value), ("1.299", Some(1.299)), "{text}");
+        assert_eq!(events[1].value, Some(12.5));
+    }
+    let events = read_csv("user_id,item_id,value,weight\nu,a,\"\"1.299,\"2,5\"\n");
+    assert_eq!(events[0].as_ref().unwrap().value, Some(1.299));
+
+    let (_dir, input) = temp_input("item_id,price,version\n\"\"1.299,\"\"1.299,\"\"1.299\nb,\"12,50\",\"2,5 beta\"\n");
+    let mut items = crate::entities::open_items(input, UploadFormat::Csv, &Default::default()).unwrap();
+    let items: Vec<_> = read_rows(&mut items).into_iter().map(|row| row.record.unwrap().record).collect();
+    assert_eq!([&items[0].item_id, &items[0].attributes["price"], &items[0].attributes["version"]], ["1.299"; 3]);
+    assert_eq!([&items[1].attributes["price"], &items[1].attributes["version"]], ["12.50", "2,5 beta"]);
+}

@@ -77,8 +77,8 @@ impl RowLayout {
         for (name, index) in &self.attributes {
             let Some(text) = cells.get(*index).map(|text| text.trim()) else { continue };
             let format = self.number_formats.get(index).copied().unwrap_or_default();
-            let needs_rewriting =
-                format == NumberFormat::Comma || (format == NumberFormat::Point && text.contains(','));
+            let needs_rewriting = format == NumberFormat::Comma
+                || (matches!(format, NumberFormat::Point | NumberFormat::Mixed) && text.contains(','));
             let value = if needs_rewriting && WrittenNumber::read(text).is_some() {
                 Some(rewrite_number(text, format).map_err(|message| RejectReason::for_field(name, message))?)
             } else {

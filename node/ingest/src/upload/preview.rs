@@ -111,11 +111,12 @@ pub fn inspect_upload(
     let hash = blake3::hash(&head);
     let compressed_bytes = whole_file::is_compressed(&head).then_some(file.size_bytes);
     let sent = head.clone();
-    let (mut text, mut parts) = (head, Vec::new());
+    let (mut text, mut contents) = (head, docent_unpack::Contents::default());
     if compressed_bytes.is_some() {
-        (text, parts) = whole_file::decompress(&file.name, &text, file.size_bytes, options.part.as_deref())?;
+        (text, contents) = whole_file::decompress(&file.name, &text, file.size_bytes, options.part.as_deref())?;
         file.size_bytes = text.len() as u64;
     }
+    let parts: Vec<String> = contents.parts.iter().map(|part| part.name.clone()).collect();
     let mut part_problem = None;
     if parts.len() > 1 {
         // The preview must list the parts even if this one is no text.
@@ -166,6 +167,7 @@ pub fn inspect_upload(
         }
     };
     let reader = reader.filter(|_| part_problem.is_none());
+    builder.preview.notes.extend(contents.hidden_sheets_note());
     if parts.len() > 1 {
         builder.preview.problem = part_problem.or(builder.preview.problem);
         builder.preview.part = builder.layout.options.part.or_else(|| parts.first().cloned());

@@ -6,7 +6,7 @@ use crate::file::FileFormat;
 use bytes::Bytes;
 use docent_api::uploads::{MAX_CHUNK_BYTES, UploadedFile};
 use docent_types::{Error, Result};
-use docent_unpack::{PackedFile, UnpackLimits};
+use docent_unpack::{Contents, PackedFile, UnpackLimits};
 use std::io::{ErrorKind, Read};
 
 /// The most text that a node takes out of a compressed file.
@@ -23,8 +23,8 @@ pub fn is_compressed(head: &[u8]) -> bool {
 }
 
 /// Returns the text of a compressed file that has `size_bytes` and starts with `data`. Of a workbook or an
-/// archive, that is the text of `part` or else of the first one, and the names of all parts are returned too.
-pub(super) fn decompress(name: &str, data: &[u8], size_bytes: u64, part: Option<&str>) -> Result<(Bytes, Vec<String>)> {
+/// archive, that is the text of `part` or else of the first one, and the list of its contents is returned too.
+pub(super) fn decompress(name: &str, data: &[u8], size_bytes: u64, part: Option<&str>) -> Result<(Bytes, Contents)> {
     let too_large = || {
         let message = format!(
             "{name} is too large: a compressed file or a workbook may have {} MiB, and {} MiB as text; upload it as \
@@ -39,17 +39,18 @@ pub(super) fn decompress(name: &str, data: &[u8], size_bytes: u64, part: Option<
     }
     let mut text = Vec::new();
     if docent_unpack::is_packed(data) {
-        let parts =
+        let contents =
             docent_unpack::unpack(PackedFile::Bytes(data), UnpackLimits::UPLOAD, &mut text).map_err(|error| {
                 let hint =
                     if error.kind() == ErrorKind::FileTooLarge { "; `docent import` has higher limits" } else { "" };
                 Error::invalid("file", format!("{name} cannot be unpacked: {error}{hint}"))
             })?;
-        let Some(chosen) = parts.iter().find(|candidate| part.is_none_or(|part| part == candidate.name)) else {
+        let Some(chosen) = contents.parts.iter().find(|candidate| part.is_none_or(|part| part == candidate.name))
+        else {
             return Err(Error::invalid("options.part", format!("{name} has no such sheet or file")));
         };
         let text = Bytes::from(text).slice(chosen.bytes.start as usize..chosen.bytes.end as usize);
-        return Ok((text, parts.into_iter().map(|part| part.name).collect()));
+        return Ok((text, contents));
     }
     open_decoder(data)
         .and_then(|decoder| decoder.take(MAX_DECOMPRESSED_BYTES as u64 + 1).read_to_end(&mut text))
@@ -57,7 +58,7 @@ pub(super) fn decompress(name: &str, data: &[u8], size_bytes: u64, part: Option<
     if text.len() > MAX_DECOMPRESSED_BYTES {
         return Err(too_large());
     }
-    Ok((text.into(), Vec::new()))
+    Ok((text.into(), Contents::default()))
 }
 
 fn open_decoder(data: &[u8]) -> std::io::Result<Box<dyn Read + '_>> {

@@ -6,6 +6,7 @@
 use crate::json::{self, JsonObject};
 use crate::messages::shorten_quote;
 use crate::nested;
+use crate::numbers::decimal_text;
 use crate::object_mapper::ObjectMapper;
 use crate::row::{EntityUpdate, RejectReason};
 use crate::time::{self, TimestampUnit};
@@ -222,14 +223,7 @@ fn decode_value(value: &mut Value, schema: &Value) -> Result<(), String> {
 fn decode_decimal(encoded: &Value, scale: &Value) -> Option<String> {
     let scale: usize = json::attribute_text(scale)?.parse().ok().filter(|scale| *scale <= MAX_SCALE)?;
     let bytes = BASE64_STANDARD.decode(encoded.as_str()?).ok()?;
-    let is_negative = *bytes.first()? >= 0x80;
-    let mut extended = [if is_negative { 0xff } else { 0 }; size_of::<i128>()];
-    extended[size_of::<i128>().checked_sub(bytes.len())?..].copy_from_slice(&bytes);
-    let mut text = format!("{:0width$}", i128::from_be_bytes(extended).unsigned_abs(), width = scale + 1);
-    if scale > 0 {
-        text.insert(text.len() - scale, '.');
-    }
-    Some(if is_negative { format!("-{text}") } else { text })
+    (1..=size_of::<i128>()).contains(&bytes.len()).then(|| decimal_text(&bytes, scale))
 }
 
 fn decode_date(days: &Value) -> Option<Value> {

@@ -1,11 +1,11 @@
 //! Maps the columns of a delimited file to fields, using the header, common synonyms and `--map`.
 
 use crate::error::{IngestError, Result};
-use crate::{messages, names};
 pub(crate) use crate::names::{normalize_name, strip_type_suffix};
 use crate::records::{QuoteStyle, read_quoted};
 use crate::row::RejectReason;
 use crate::table::cell_content;
+use crate::{messages, names};
 use std::collections::BTreeMap;
 
 /// A field's name, and the lists of [`names`] that map a column to it, in order of preference.
@@ -20,7 +20,10 @@ pub const EVENT_FIELDS: [FieldSynonyms; 11] = [
     ("user_id", &[names::USER_ID]),
     ("item_id", &[names::ITEM_ID]),
     ("type", &[names::EVENT_TYPE]),
-    ("value", &["value rating score stars overall bookrating eventvalue", CONSUMPTION[0], CONSUMPTION[1], CONSUMPTION[2]]),
+    (
+        "value",
+        &["value rating score stars overall bookrating eventvalue", CONSUMPTION[0], CONSUMPTION[1], CONSUMPTION[2]],
+    ),
     // No name is enough to tell that a column holds outcomes, so only a map gives this field one.
     ("outcome", &[]),
     ("timestamp", &[names::TIMESTAMP]),
@@ -178,6 +181,7 @@ pub struct ColumnMapping {
 
 impl ColumnMapping {
     /// Maps columns by their header names. `map` takes precedence over synonyms, and no synonym reuses a column.
+    /// For a file without a `header`, `map` gives the numbers of all columns.
     ///
     /// # Errors
     /// `map` names an unknown field or column, or a `required` field has no column.
@@ -199,31 +203,20 @@ impl ColumnMapping {
                 mapping.index_by_field.insert(field, index);
             }
         }
-        let detail = format!("its first line is: {}", messages::shorten_quote(&header.join(",")));
-        check_required_fields(file, &mapping.index_by_field, required, &detail)?;
-        Ok(mapping)
+        let Some(field) = required.iter().find(|field| !mapping.has_field(field)) else { return Ok(mapping) };
+        let detail = match header {
+            [] => "without a header every column needs its number".to_owned(),
+            _ => format!("its first line is: {}", messages::shorten_quote(&header.join(","))),
+        };
+        Err(IngestError::invalid_options(format!("{file} has no column for {field}: {detail}")).with_hint(format!(
+            "name the column with --map {field}=COLUMN; for a file without a header add --no-header and give column \
+             numbers from 1"
+        )))
     }
 
     fn is_column_taken(&self, index: usize) -> bool {
         let attribute_indexes = self.attributes.iter().map(|(_, index)| index);
         self.index_by_field.values().chain(attribute_indexes).any(|&taken| taken == index)
-    }
-
-    /// Maps the columns of a file without a header, for which `map` gives column numbers.
-    pub fn from_column_numbers(
-        file: &str,
-        synonyms_by_field: &[FieldSynonyms],
-        required: &[&str],
-        map: &[(String, String)],
-    ) -> Result<ColumnMapping> {
-        let mapping = resolve_explicit_mapping(file, &[], synonyms_by_field, map)?;
-        check_required_fields(
-            file,
-            &mapping.index_by_field,
-            required,
-            "without a header every column needs its number",
-        )?;
-        Ok(mapping)
     }
 
     /// Returns a field's trimmed text in a record, or `None` if the column is absent or the cell is empty.
@@ -267,20 +260,13 @@ impl ColumnMapping {
         names.find_map(|name| find_column(&self.header, name))
     }
 
-    /// Returns every mapped field with the name of its column, in column order.
+    /// Returns every mapped field with the name or else the number of its column, in column order.
     pub fn mapped_fields(&self) -> Vec<(&'static str, String)> {
         let mut fields: Vec<(usize, &'static str)> =
             self.index_by_field.iter().map(|(field, index)| (*index, *field)).collect();
         fields.sort_unstable();
-        fields.into_iter().map(|(index, field)| (field, self.column_label(index))).collect()
-    }
-
-    /// Returns a column's name, or its number if the file has no header.
-    fn column_label(&self, index: usize) -> String {
-        match self.header.get(index) {
-            Some(name) => name.clone(),
-            None => format!("column {}", index + 1),
-        }
+        let label = |index: usize| self.header.get(index).cloned().unwrap_or_else(|| format!("column {}", index + 1));
+        fields.into_iter().map(|(index, field)| (field, label(index))).collect()
     }
 
     /// Returns the name and index of every named column that is not mapped to a field. Those that the map makes
@@ -363,20 +349,6 @@ fn resolve_explicit_mapping(
     Ok(mapping)
 }
 
-fn check_required_fields(
-    file: &str,
-    index_by_field: &BTreeMap<&'static str, usize>,
-    required: &[&str],
-    detail: &str,
-) -> Result<()> {
-    let Some(field) = required.iter().find(|field| !index_by_field.contains_key(**field)) else { return Ok(()) };
-    let hint = format!(
-        "name the column with --map {field}=COLUMN; for a file without a header add --no-header and give column \
-         numbers from 1"
-    );
-    Err(IngestError::invalid_options(format!("{file} has no column for {field}: {detail}")).with_hint(hint))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -448,9 +420,9 @@ mod tests {
     #[test]
     fn a_file_without_a_header_needs_the_number_of_each_required_column() {
         let map = parse_pairs("user_id=2,item_id=1");
-        let columns = ColumnMapping::from_column_numbers("f", &EVENT_FIELDS, &["user_id", "item_id"], &map).unwrap();
+        let columns = ColumnMapping::from_header("f", &[], &EVENT_FIELDS, &["user_id", "item_id"], &map).unwrap();
         assert_eq!(columns.cell(&split_line("i,u"), "user_id"), Some("u"));
-        assert!(ColumnMapping::from_column_numbers("f", &EVENT_FIELDS, &["user_id"], &[]).is_err());
+        assert!(ColumnMapping::from_header("f", &[], &EVENT_FIELDS, &["user_id"], &[]).is_err());
     }
 
     #[test]

@@ -218,23 +218,16 @@ impl AttributeConverter {
     /// Applies [`AttributeConverter::convert_and_check`] to the rows that are not rejected yet.
     pub(crate) fn convert_rows<T: ImportEntity>(
         &mut self,
-        rows: Vec<SourceRow<EntityUpdate<T>>>,
+        mut rows: Vec<SourceRow<EntityUpdate<T>>>,
     ) -> Vec<SourceRow<EntityUpdate<T>>> {
-        let mut converted = Vec::with_capacity(rows.len());
-        for SourceRow { line, record } in rows {
-            converted.push(SourceRow { line, record: record.and_then(|update| self.convert_and_check(update)) });
-        }
-        converted
+        rows.iter_mut().for_each(|row| row.update(|update| self.convert_and_check(update)));
+        rows
     }
 
     /// Converts an update's values, and rejects it if one of them does not have its declared type.
-    pub fn convert_and_check<T: ImportEntity>(
-        &mut self,
-        mut update: EntityUpdate<T>,
-    ) -> Result<EntityUpdate<T>, RejectReason> {
-        self.convert(&mut update)?;
-        check_attributes(&self.attribute_types, update.record.attributes())?;
-        Ok(update)
+    pub fn convert_and_check<T: ImportEntity>(&mut self, update: &mut EntityUpdate<T>) -> Result<(), RejectReason> {
+        self.convert(update)?;
+        Ok(check_attributes(&self.attribute_types, update.record.attributes())?)
     }
 
     /// Converts the values that it can read, and leaves the others as they are, unless they contradict their column.

@@ -73,10 +73,7 @@ impl CsvDialect {
         fields: &[columns::FieldSynonyms],
         required: &[&str],
     ) -> Result<ColumnMapping> {
-        if !self.has_header {
-            return ColumnMapping::from_column_numbers(input.name(), fields, required, &self.map);
-        }
-        let header = records::read_header(records, input.name())?;
+        let header = if self.has_header { records::read_header(records, input.name())? } else { Vec::new() };
         ColumnMapping::from_header(input.name(), &header, fields, required, &self.map)
     }
 }
@@ -181,7 +178,7 @@ impl CsvEventSource {
         let mut cells = self.event_columns.map(|column| Cell::Text(column.cell(fields).unwrap_or_default()));
         if self.has_consumption && cells[VALUE].number(self.number_format).is_err() {
             self.file.warnings.record("the amount consumed is not a number, so the event has no value");
-            cells[VALUE] = Cell::default();
+            cells[VALUE] = Cell::Absent;
         }
         let mut event = read_event(&mut cells, self.number_format, &self.file.defaults.timestamp_parser)?;
         if let (Some(time_spent), Some(column)) = (event.value, self.item_length_column) {
@@ -208,7 +205,7 @@ impl CsvEventSource {
     /// An amount consumed is no part of a derived id, so that a file with higher counts adds no second event.
     fn complete_event(&self, event: &mut Event) -> Result<(), RejectReason> {
         let consumed = event.value.take_if(|value| self.has_consumption && value.is_finite());
-        self.file.complete_in_place(event, self.has_ratings)?;
+        self.file.complete_event(event, self.has_ratings)?;
         event.value = event.value.or(consumed);
         Ok(())
     }
@@ -285,14 +282,10 @@ impl ImportSource for CsvEventSource {
             };
             // A record with one event needs no queue.
             if !self.has_item_lists && self.multi_item.is_plain() {
-                let mut record = self.parse_event(&fields);
-                if let Ok(event) = &mut record
-                    && let Err(reason) = self.complete_event(event)
-                {
-                    record = Err(reason);
-                }
+                let mut row = SourceRow { line, record: self.parse_event(&fields) };
+                row.update(|event| self.complete_event(event));
                 self.records.recycle(fields);
-                return Ok(Some(SourceRow { line, record }));
+                return Ok(Some(row));
             }
             let queued = self.queue_events(&fields);
             self.records.recycle(fields);

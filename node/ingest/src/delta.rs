@@ -10,7 +10,7 @@ use crate::object_reader::ObjectReader;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Component, PathBuf};
 
 pub(crate) const LOG_FOLDER: &str = "_delta_log";
 pub(crate) const EXPORT_HINT: &str = "export the table's current rows as plain Parquet, and import that. In Spark: \
@@ -78,8 +78,9 @@ struct LogicalFile {
 
 /// The newest version of a table.
 pub(crate) struct DeltaSnapshot {
-    version: u64,
-    files: BTreeMap<PathBuf, Vec<PartitionColumn>>,
+    pub(crate) version: u64,
+    /// The current files with their partition columns.
+    pub(crate) files: BTreeMap<PathBuf, Vec<PartitionColumn>>,
 }
 
 impl DeltaSnapshot {
@@ -105,20 +106,6 @@ impl DeltaSnapshot {
             files.insert(path.as_path().to_owned(), partition);
         }
         Ok(DeltaSnapshot { version: segment.version, files })
-    }
-
-    pub(crate) fn version(&self) -> u64 {
-        self.version
-    }
-
-    /// Returns the current files with their partition columns.
-    pub(crate) fn files(&self) -> impl Iterator<Item = (&Path, &[PartitionColumn])> {
-        self.files.iter().map(|(path, partition)| (path.as_path(), partition.as_slice()))
-    }
-
-    /// Returns a file's partition columns, or `None` if the file is not part of this version.
-    pub(crate) fn partition_for_file(&self, path: &Path) -> Option<&[PartitionColumn]> {
-        self.files.get(path).map(Vec::as_slice)
     }
 }
 
@@ -220,12 +207,8 @@ impl LogReplay {
                     _ => return Err(corrupt_log(log_file, row.line, "a sidecar file has an invalid path")),
                 }
             }
-            if action.meta_data.is_some() {
-                self.metadata = action.meta_data;
-            }
-            if action.protocol.is_some() {
-                self.protocol = action.protocol;
-            }
+            self.metadata = action.meta_data.or(self.metadata.take());
+            self.protocol = action.protocol.or(self.protocol.take());
         }
         Ok(())
     }

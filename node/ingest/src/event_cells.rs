@@ -22,26 +22,33 @@ pub(crate) const OUTCOME: usize = 5;
 pub(crate) const LOCAL_TIME_MARK: &str = "docent.local_time";
 
 /// What a record has for one field.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) enum Cell<'a> {
+    #[default]
+    Absent,
     /// The trimmed text of a delimited file.
     Text(&'a str),
-    /// A value of JSON or Parquet.
-    Typed(Value),
-}
-
-impl Default for Cell<'_> {
-    fn default() -> Self {
-        Cell::Typed(Value::Null)
-    }
+    /// A value of JSON or Parquet, which may be taken.
+    Typed(&'a mut Value),
 }
 
 /// The cells of the [`EVENT_FIELDS`], in their order.
 pub(crate) type EventCells<'a> = [Cell<'a>; EVENT_FIELDS.len()];
 
-/// Takes the cells out of an object whose keys are the names of fields.
-pub(crate) fn take_cells(fields: &mut JsonObject) -> EventCells<'static> {
-    EVENT_FIELDS.map(|(field, _)| Cell::Typed(fields.remove(field).unwrap_or_default()))
+/// Returns the index of a field among the [`EVENT_FIELDS`].
+pub(crate) fn field_index(field: &str) -> Option<usize> {
+    EVENT_FIELDS.iter().position(|(name, _)| *name == field)
+}
+
+/// Returns the cells of an object whose keys are the names of fields.
+pub(crate) fn object_cells(fields: &mut JsonObject) -> EventCells<'_> {
+    let mut cells = EventCells::default();
+    for (field, value) in fields {
+        if let Some(index) = field_index(field) {
+            cells[index] = Cell::Typed(value);
+        }
+    }
+    cells
 }
 
 /// Converts the cells to their fields' types, except for the outcome. [`crate::row::check_event`] validates the result.
@@ -57,7 +64,7 @@ pub(crate) fn read_event(
     let user_id = user_id.take_id("user_id")?.or_else(|| (!session_id.is_empty()).then(String::new));
     let missing = |field: &str| RejectReason::for_field(field, format!("{field} is missing"));
     let time = timestamp.time(times).map_err(|message| RejectReason::for_field("timestamp", message))?;
-    let mut context = context.take_context()?;
+    let mut context = context.context()?;
     if times.zone.is_some() && time.is_some_and(|time| !time.has_zone && time.precision != TimePrecision::Day) {
         context.insert(LOCAL_TIME_MARK.to_owned(), String::new());
     }
@@ -82,7 +89,7 @@ impl Cell<'_> {
         match self {
             Cell::Text(text) => Ok(text),
             Cell::Typed(Value::String(text)) => Ok(text.trim()),
-            Cell::Typed(Value::Null) => Ok(""),
+            Cell::Absent | Cell::Typed(Value::Null) => Ok(""),
             Cell::Typed(other) => Err(other),
         }
     }
@@ -91,7 +98,8 @@ impl Cell<'_> {
         match self {
             Cell::Text("") => Ok(Some(String::new())),
             Cell::Text(text) => Ok(Some(unescape_csv_id((*text).to_owned()))),
-            Cell::Typed(Value::Null) => Ok(None),
+            Cell::Absent | Cell::Typed(Value::Null) => Ok(None),
+            Cell::Typed(Value::String(text)) => Ok(Some(std::mem::take(text))),
             Cell::Typed(value) => json::read_id(field, value.take()).map(Some),
         }
     }
@@ -143,7 +151,7 @@ impl Cell<'_> {
     }
 
     /// Tables often store JSON in a column of text.
-    fn take_context(&mut self) -> Result<BTreeMap<String, String>, RejectReason> {
+    fn context(&self) -> Result<BTreeMap<String, String>, RejectReason> {
         let value = match self.content() {
             Ok("") => return Ok(BTreeMap::new()),
             Ok(text) => json::parse_value(text.as_bytes()).map_err(|reason| {

@@ -2,14 +2,15 @@
 //! record. Keys that no event needs are skipped, so that a table with many columns costs little more than one with a few.
 
 use crate::columns::{self, EVENT_FIELDS};
-use crate::event_cells::{Cell, EventCells, ITEM_ID};
+use crate::event_cells::{Cell, EventCells, ITEM_ID, field_index};
 use crate::file::PartitionColumn;
 use crate::json::{JsonObject, MAX_VALUES};
 use crate::object_mapper::{CURRENCY_FIELD, EventFormat, ObjectMapper, unused_key_warning};
 use crate::parquet::unreadable_reason;
+use crate::row::RejectReason;
 use crate::warnings::WarningCounter;
 use crate::{change_records, consent_columns, ga4, nested};
-use docent_types::currency::CurrencyCode;
+use docent_proto::v1::Event;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
@@ -29,14 +30,6 @@ enum KeyRole {
     Used,
     /// The record may have a form in which other keys count, such as a change record.
     Marker,
-}
-
-/// A record of JSON Lines or Parquet.
-#[derive(Debug, PartialEq)]
-pub(crate) enum EventRecord {
-    /// The values of the keys that are not skipped, in the order of the latest keys that [`EventKeys`] has seen.
-    Values(Vec<Value>),
-    Whole(JsonObject),
 }
 
 /// Where the value of a key goes.
@@ -66,6 +59,7 @@ struct RecordShape {
 }
 
 /// The keys of one file of events.
+#[derive(Default)]
 pub(crate) struct EventKeys {
     pub(crate) mapper: ObjectMapper,
     partition: Vec<PartitionColumn>,
@@ -79,34 +73,26 @@ pub(crate) struct EventKeys {
     /// The same for the latest whole record, which mostly predicts the next one, and its shape.
     shape_keys: Vec<usize>,
     shape: Arc<RecordShape>,
+    /// The values of the latest record's keys that are not skipped.
+    pub(crate) values: Vec<Value>,
 }
 
 impl EventKeys {
     pub(crate) fn new(mapper: ObjectMapper, partition: &[PartitionColumn]) -> EventKeys {
-        EventKeys {
-            mapper,
-            partition: partition.to_vec(),
-            has_markers: false,
-            keys: Vec::new(),
-            index_by_name: HashMap::new(),
-            shapes: HashMap::new(),
-            record_keys: Vec::new(),
-            shape_keys: Vec::new(),
-            shape: Arc::default(),
-        }
+        EventKeys { mapper, partition: partition.to_vec(), ..EventKeys::default() }
     }
 
-    /// Parses a line without its unused keys. Returns `None` if the line has to be parsed whole, as a malformed one has
+    /// Parses a line without its unused keys. Returns false if the line has to be parsed whole, as a malformed one has
     /// for its message.
-    pub(crate) fn parse_line(&mut self, text: &str) -> Option<Vec<Value>> {
+    pub(crate) fn parse_line(&mut self, text: &str) -> bool {
         // Only a longer line can have too many values.
         if self.needs_whole_records() || text.len() > MAX_VALUES {
-            return None;
+            return false;
         }
         self.record_keys.clear();
+        self.values.clear();
         let mut parser = serde_json::Deserializer::from_str(text);
-        let values = (&mut parser).deserialize_map(RecordVisitor(self)).ok()?;
-        (parser.end().is_ok() && self.finish_record()).then_some(values)
+        (&mut parser).deserialize_map(RecordVisitor(self)).is_ok() && parser.end().is_ok() && self.finish_record()
     }
 
     /// Prepares for a file whose records all have these `names`. Returns false if they are needed whole.
@@ -124,42 +110,42 @@ impl EventKeys {
 
     /// Returns the key of the latest record that holds a field as a whole.
     pub(crate) fn key_of(&self, field: &str) -> Option<&str> {
-        let destination = Destination::Field(EVENT_FIELDS.iter().position(|(name, _)| *name == field)?);
+        let destination = Destination::Field(field_index(field)?);
         self.shape.kept.iter().find(|(_, own)| *own == destination).map(|(key, _)| key.as_str())
     }
 
-    /// Moves the values of the latest record into `cells` and returns its currency, or returns them as an object if they
-    /// are more than one plain event.
-    pub(crate) fn fill_cells(
-        &self,
-        mut values: Vec<Value>,
-        cells: &mut EventCells<'_>,
-    ) -> Result<Option<CurrencyCode>, JsonObject> {
-        let shape = &*self.shape;
+    /// Completes the latest record, and returns it as an object if it is more than one plain event. Otherwise
+    /// [`EventKeys::read_event`] reads it.
+    pub(crate) fn take_if_nested(&mut self) -> Option<JsonObject> {
+        let EventKeys { shape, values, .. } = self;
         shape.skipped.iter().for_each(|warning| warning.add(1));
         for column in &self.partition {
             if values.len() < shape.kept.len() && shape.kept[values.len()].0 == column.name {
                 values.push(column.value.clone().into());
             }
         }
-        let mut pairs = shape.kept.iter().zip(&values);
+        let mut pairs = shape.kept.iter().zip(values.iter());
         let needs_object = |((_, destination), value): (&(String, Destination), &Value)| {
             let is_nested = value.is_array() || value.is_object();
             is_nested && (*destination == Destination::Field(ITEM_ID) || unreadable_reason(value).is_some())
         };
-        if !shape.is_flat || pairs.any(needs_object) {
-            return Err(shape.kept.iter().map(|(key, _)| key.clone()).zip(values).collect());
-        }
-        shape.displaced.iter().for_each(|warning| warning.add(1));
+        let is_nested = !shape.is_flat || pairs.any(needs_object);
+        is_nested.then(|| shape.kept.iter().map(|(key, _)| key.clone()).zip(values.drain(..)).collect())
+    }
+
+    /// Converts the latest record as [`ObjectMapper::convert_event`] does.
+    pub(crate) fn read_event(&mut self) -> Result<Option<Event>, RejectReason> {
+        self.shape.displaced.iter().for_each(|warning| warning.add(1));
+        let mut cells = EventCells::default();
         let mut currency = None;
-        for ((_, destination), value) in shape.kept.iter().zip(values) {
+        for ((_, destination), value) in self.shape.kept.iter().zip(&mut self.values) {
             match destination {
                 Destination::Field(index) => cells[*index] = Cell::Typed(value),
-                Destination::Currency => currency = self.mapper.read_currency(&value),
+                Destination::Currency => currency = self.mapper.read_currency(value),
                 Destination::Nowhere => {}
             }
         }
-        Ok(currency)
+        self.mapper.convert_event(&mut cells, currency)
     }
 
     /// Returns true if the value of the latest record is a rating.
@@ -241,7 +227,7 @@ impl EventKeys {
         for key in kept {
             let mut fields = sources.iter().filter(|(_, source)| source == key).map(|(field, _)| field.as_str());
             let field = fields.next();
-            let index = EVENT_FIELDS.iter().position(|(name, _)| Some(*name) == field);
+            let index = field.and_then(field_index);
             let is_looked_into = mapper.map.iter().any(|(_, path)| path != key && nested::starts_with_key(path, key));
             shape.is_flat &= fields.next().is_none() && !is_looked_into && !consent_columns::is_consent_column(key);
             shape.has_item |= index == Some(ITEM_ID) || (mapper.is_mapped("item_id") && mapper.is_key_mapped(key));
@@ -264,22 +250,21 @@ impl EventKeys {
 struct RecordVisitor<'a>(&'a mut EventKeys);
 
 impl<'de> Visitor<'de> for RecordVisitor<'_> {
-    type Value = Vec<Value>;
+    type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Vec<Value>, A::Error> {
-        let mut values = Vec::with_capacity(self.0.shape.kept.len());
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
         while let Some(index) = entries.next_key_seed(KeyVisitor(self.0))? {
             if self.0.keys[index].1 == KeyRole::Unused {
                 entries.next_value::<IgnoredAny>()?;
             } else {
-                values.push(entries.next_value()?);
+                self.0.values.push(entries.next_value()?);
             }
         }
-        Ok(values)
+        Ok(())
     }
 }
 
@@ -329,16 +314,15 @@ mod tests {
             let mut skips = 0;
             for line in lines {
                 let object = parse_object(line.as_bytes()).unwrap();
-                let values = keys.parse_line(line);
-                skips += usize::from(values.is_some());
-                assert!(values.iter().flatten().all(|value| value.get("x").is_none()));
-                let mut cells = EventCells::default();
-                let events = match values.map_or(Err(object.clone()), |values| keys.fill_cells(values, &mut cells)) {
-                    Ok(currency) => {
-                        let event = skipping.convert_event(&mut cells, currency).transpose().unwrap();
+                let is_skipping = keys.parse_line(line);
+                skips += usize::from(is_skipping);
+                assert!(!is_skipping || keys.values.iter().all(|value| value.get("x").is_none()));
+                let events = match if is_skipping { keys.take_if_nested() } else { Some(object.clone()) } {
+                    None => {
+                        let event = keys.read_event().transpose().unwrap();
                         vec![event.map(|event| MappedEvent { event, is_rating: keys.is_rating(), element: None })]
                     }
-                    Err(reduced) => skipping.read_events(reduced),
+                    Some(reduced) => skipping.read_events(reduced),
                 };
                 assert_eq!(events, whole.read_events(object), "{line}");
                 assert_eq!(skipping.warnings.counts(), whole.warnings.counts(), "{line}");
@@ -351,7 +335,7 @@ mod tests {
     fn a_malformed_line_is_left_to_the_whole_parser() {
         let mut keys = EventKeys::new(ObjectMapper::default(), &[]);
         for line in [r#"{"item_id":"a","other":[1,}"#, r#"{"item_id":"a","other":1} x"#, "[1]"] {
-            assert_eq!(keys.parse_line(line), None, "{line}");
+            assert!(!keys.parse_line(line), "{line}");
         }
         assert!(keys.mapper.warnings.counts().is_empty());
     }

@@ -5,15 +5,15 @@ use crate::column_formats::ColumnFormats;
 use crate::columns;
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
-use crate::event_cells::{EventCells, LOCAL_TIME_MARK};
-use crate::event_keys::{EventKeys, EventRecord};
+use crate::event_cells::LOCAL_TIME_MARK;
+use crate::event_keys::EventKeys;
 use crate::file::InputFile;
 use crate::ga4::{self, VisitorLinks};
 use crate::json::JsonObject;
 use crate::lines::LineReader;
 use crate::messages;
 use crate::nested;
-use crate::object_mapper::{EventFormat, MappedEvent, ObjectMapper};
+use crate::object_mapper::{EventFormat, ObjectMapper};
 use crate::object_reader::ObjectReader;
 use crate::row::{ImportSource, RejectReason, SourceRow, check_event, warn_if_float_id};
 use crate::time::TimestampParser;
@@ -52,17 +52,6 @@ impl EventDefaults {
     /// Fills in an event's missing user, type, id and time, and validates it. `is_rating` says whether its value is a
     /// rating. `fallback_time_ms` applies if neither the event nor these defaults have a time.
     pub(crate) fn complete_event(
-        &self,
-        mut event: Event,
-        is_rating: bool,
-        fallback_time_ms: i64,
-        warnings: &ImportWarnings,
-    ) -> Result<Event, RejectReason> {
-        self.complete_in_place(&mut event, is_rating, fallback_time_ms, warnings)?;
-        Ok(event)
-    }
-
-    fn complete_in_place(
         &self,
         event: &mut Event,
         is_rating: bool,
@@ -123,14 +112,9 @@ impl EventFileContext {
     }
 
     /// Completes an event as [`EventDefaults::complete_event`] does, with the file's modification time as the fallback.
-    pub(crate) fn complete_event(&self, mut event: Event, is_rating: bool, line: u64) -> SourceRow<Event> {
-        SourceRow { line, record: self.complete_in_place(&mut event, is_rating).map(|()| event) }
-    }
-
-    /// Like [`EventFileContext::complete_event`], without the cost of moving the event.
-    pub(crate) fn complete_in_place(&self, event: &mut Event, is_rating: bool) -> Result<(), RejectReason> {
+    pub(crate) fn complete_event(&self, event: &mut Event, is_rating: bool) -> Result<(), RejectReason> {
         let is_undated = event.timestamp_ms.is_none();
-        self.defaults.complete_in_place(event, is_rating, self.input.modified_ms(), &self.warnings)?;
+        self.defaults.complete_event(event, is_rating, self.input.modified_ms(), &self.warnings)?;
         // Without the mark, the events of a whole file would seem to have come at once, as those of fake accounts do.
         if is_undated && event.context.len() < MAX_CONTEXT_ENTRIES {
             event.context.insert(UNDATED_KEY.to_owned(), "1".to_owned());
@@ -190,12 +174,12 @@ fn derive_event_id(event: &Event, is_rating: bool) -> String {
         add_field(key.as_bytes());
         add_field(value.as_bytes());
     }
-    let mut id = String::with_capacity(2 * DERIVED_ID_BYTES);
-    for byte in &blake3::hash(&input).as_bytes()[..DERIVED_ID_BYTES] {
-        id.push(char::from(HEX_DIGITS[usize::from(byte >> 4)]));
-        id.push(char::from(HEX_DIGITS[usize::from(byte & 0x0f)]));
-    }
-    id
+    let hash = blake3::hash(&input);
+    let digits: [u8; 2 * DERIVED_ID_BYTES] = std::array::from_fn(|index| {
+        let byte = hash.as_bytes()[index / 2];
+        HEX_DIGITS[usize::from(if index % 2 == 0 { byte >> 4 } else { byte & 0x0f })]
+    });
+    std::str::from_utf8(&digits).unwrap_or_default().to_owned()
 }
 
 /// Hashes a field after its length, so that bytes cannot move from one field to the next without changing the hash.
@@ -279,10 +263,9 @@ impl JsonlEventSource {
         for mapped in self.keys.mapper.read_events(object) {
             let is_element_without_id =
                 mapped.as_ref().is_ok_and(|mapped| mapped.element.is_some() && mapped.event.event_id.is_empty());
-            let record = mapped.and_then(|MappedEvent { mut event, is_rating, .. }| {
-                self.complete_event(&mut event, is_rating).map(|()| event)
-            });
-            let mut row = SourceRow { line, record };
+            let is_rating = mapped.as_ref().is_ok_and(|mapped| mapped.is_rating);
+            let mut row = SourceRow { line, record: mapped.map(|mapped| mapped.event) };
+            row.update(|event| self.complete_event(event, is_rating));
             if is_element_without_id && let Ok(event) = &mut row.record {
                 number_repeated_id(event, &mut uses_by_derived_id);
             }
@@ -296,7 +279,7 @@ impl JsonlEventSource {
         if event.timestamp_ms.is_none() && defaults.timestamp_ms.is_none() {
             self.file.warnings.record("the line has no timestamp: the event gets the file's default time");
         }
-        self.file.complete_in_place(event, is_rating)
+        self.file.complete_event(event, is_rating)
     }
 }
 
@@ -346,31 +329,19 @@ impl ImportSource for JsonlEventSource {
 
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
         while self.pending_rows.is_empty() {
-            let Some(SourceRow { line, record }) = self.reader.next_event_record(&mut self.keys)? else { break };
-            let mut cells = EventCells::default();
-            let currency = match record {
-                Ok(EventRecord::Values(values)) => self.keys.fill_cells(values, &mut cells),
-                Ok(EventRecord::Whole(object)) => Err(object),
+            let Some(SourceRow { line, record }) = self.reader.next_record(Some(&mut self.keys))? else { break };
+            let object = match record {
+                Ok(object) => object.or_else(|| self.keys.take_if_nested()),
                 Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
             };
-            let currency = match currency {
-                Ok(currency) => currency,
-                Err(object) => {
-                    self.queue_events(line, object);
-                    continue;
-                }
-            };
-            // The event is completed where it is, because each move copies it.
-            let mut converted = self.keys.mapper.convert_event(&mut cells, currency);
-            if let Ok(Some(event)) = &mut converted
-                && let Err(reason) = self.complete_event(event, self.keys.is_rating())
-            {
-                converted = Err(reason);
+            if let Some(object) = object {
+                self.queue_events(line, object);
+                continue;
             }
-            match converted {
-                Ok(Some(event)) => return Ok(Some(SourceRow { line, record: Ok(event) })),
-                Ok(None) => {}
-                Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
+            if let Some(record) = self.keys.read_event().transpose() {
+                let mut row = SourceRow { line, record };
+                row.update(|event| self.complete_event(event, self.keys.is_rating()));
+                return Ok(Some(row));
             }
         }
         Ok(self.pending_rows.pop_front())
@@ -381,11 +352,7 @@ impl ImportSource for JsonlEventSource {
 pub struct AdjacencyEventSource {
     file: EventFileContext,
     lines: LineReader,
-    current: Option<AdjacencyLine>,
-}
-
-/// The line whose items are being returned.
-struct AdjacencyLine {
+    /// The number of the line whose items are being returned.
     line: u64,
     text: String,
     user_id: String,
@@ -397,17 +364,16 @@ impl AdjacencyEventSource {
     /// Opens the file.
     pub fn open(input: InputFile, defaults: EventDefaults) -> Result<AdjacencyEventSource> {
         let lines = input.lines()?;
-        Ok(AdjacencyEventSource { file: EventFileContext::new(input, defaults), lines, current: None })
+        let file = EventFileContext::new(input, defaults);
+        Ok(AdjacencyEventSource { file, lines, line: 0, text: String::new(), user_id: String::new(), offset: 0 })
     }
-}
 
-/// Returns the first word at or after the byte `offset`, and the offset of its end.
-fn next_word(text: &str, offset: usize) -> Option<(&str, usize)> {
-    let rest = &text[offset..];
-    let trimmed = rest.trim_start();
-    let start = offset + (rest.len() - trimmed.len());
-    let end = trimmed.find(char::is_whitespace).map_or(text.len(), |length| start + length);
-    (start < end).then(|| (&text[start..end], end))
+    fn next_word(&mut self) -> Option<String> {
+        let rest = self.text[self.offset..].trim_start();
+        let word = rest.split_whitespace().next()?;
+        self.offset = self.text.len() - rest.len() + word.len();
+        Some(word.to_owned())
+    }
 }
 
 impl ImportSource for AdjacencyEventSource {
@@ -436,30 +402,21 @@ impl ImportSource for AdjacencyEventSource {
 
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
         loop {
-            if let Some(current) = &mut self.current {
-                if let Some((item_id, end)) = next_word(&current.text, current.offset) {
-                    let event =
-                        Event { user_id: current.user_id.clone(), item_id: item_id.to_owned(), ..Event::default() };
-                    current.offset = end;
-                    return Ok(Some(self.file.complete_event(event, false, current.line)));
-                }
-                self.current = None;
+            if let Some(item_id) = self.next_word() {
+                let mut event = Event { user_id: self.user_id.clone(), item_id, ..Event::default() };
+                let record = self.file.complete_event(&mut event, false).map(|()| event);
+                return Ok(Some(SourceRow { line: self.line, record }));
             }
             let Some(line) = self.lines.next_line().map_err(|error| self.file.read_error(&error))? else {
                 return Ok(None);
             };
             match line.text() {
                 Err(reason) => return Ok(Some(SourceRow { line: line.number, record: Err(reason) })),
-                // Many published datasets have users without items. Such a line yields no event and no error.
-                Ok(text) => {
-                    self.current = next_word(text, 0).map(|(user_id, offset)| AdjacencyLine {
-                        line: line.number,
-                        text: text.to_owned(),
-                        user_id: user_id.to_owned(),
-                        offset,
-                    });
-                }
+                Ok(text) => text.clone_into(&mut self.text),
             }
+            (self.line, self.offset) = (line.number, 0);
+            // Many published datasets have users without items. Such a line yields no event and no error.
+            self.user_id = self.next_word().unwrap_or_default();
         }
     }
 }

@@ -129,15 +129,23 @@ impl InputFile {
                     .with_hint("write the data to a file first; .gz and .zst files need no unpacking"));
             }
         };
-        let name = path.to_string();
-        let magic = read_magic_bytes(path).map_err(|error| path.read_error(&error))?;
-        reject_unsupported_format(&name, &magic)?;
+        let mut magic = Vec::new();
+        let read = path.open().and_then(|file| file.take(MAGIC_BYTES as u64).read_to_end(&mut magic));
+        read.map_err(|error| path.read_error(&error))?;
+        InputFile::new(path.clone(), &magic, size_bytes, modified_ms)
+    }
+
+    /// Describes a file that starts with `head`, unless its format is not supported.
+    fn new(path: InputPath, head: &[u8], size_bytes: u64, modified_ms: i64) -> Result<InputFile> {
+        if let Some((_, description, hint)) = UNSUPPORTED_FORMATS.iter().find(|(magic, ..)| head.starts_with(magic)) {
+            return Err(IngestError::unreadable(format!("{path} is {description}")).with_hint(*hint));
+        }
         Ok(InputFile {
-            path: path.clone(),
-            name,
+            name: path.to_string(),
+            path,
             size_bytes,
             modified_ms,
-            format: FileFormat::from_magic_bytes(&magic),
+            format: FileFormat::from_magic_bytes(head),
             encoding: None,
             partition: Vec::new(),
             container: None,
@@ -153,34 +161,16 @@ impl InputFile {
     /// # Errors
     /// The bytes are not plain text.
     pub(crate) fn from_chunk(name: &str, modified_ms: i64, bytes: Bytes, is_last: bool) -> Result<InputFile> {
-        reject_unsupported_format(name, &bytes)?;
-        match FileFormat::from_magic_bytes(&bytes) {
-            FileFormat::Plain => {}
-            FileFormat::Gzip | FileFormat::Zstd | FileFormat::Packed => {
-                return Err(IngestError::unreadable(format!("{name} is compressed twice")).with_hint("unpack it"));
-            }
-            // A crafted file can make the Parquet library overflow its stack, which would end the node.
-            FileFormat::Parquet => {
-                return Err(IngestError::unreadable(format!("{name} is a Parquet file, which a node does not decode"))
-                    .with_hint(
-                        "send its rows as JSON Lines, or use the console, the Python client or `docent import`",
-                    ));
-            }
+        let input = InputFile::new(InputPath::local(name), &bytes, bytes.len() as u64, modified_ms)?;
+        if input.is_compressed() {
+            return Err(IngestError::unreadable(format!("{name} is compressed twice")).with_hint("unpack it"));
         }
-        Ok(InputFile {
-            path: InputPath::local(name),
-            name: name.to_owned(),
-            size_bytes: bytes.len() as u64,
-            modified_ms,
-            format: FileFormat::Plain,
-            encoding: None,
-            partition: Vec::new(),
-            container: None,
-            bytes_read: Arc::default(),
-            lines_read: Arc::default(),
-            upload_formats: None,
-            chunk: Some(UploadedChunk { bytes, is_last }),
-        })
+        // A crafted file can make the Parquet library overflow its stack, which would end the node.
+        if input.is_parquet() {
+            return Err(IngestError::unreadable(format!("{name} is a Parquet file, which a node does not decode"))
+                .with_hint("send its rows as JSON Lines, or use the console, the Python client or `docent import`"));
+        }
+        Ok(InputFile { chunk: Some(UploadedChunk { bytes, is_last }), ..input })
     }
 
     /// Sets the text encoding. UTF-8, and UTF-16 with a byte order mark, are recognized without it.
@@ -300,22 +290,6 @@ impl InputFile {
     pub fn modified_ms(&self) -> i64 {
         self.modified_ms
     }
-}
-
-fn reject_unsupported_format(name: &str, magic: &[u8]) -> Result<()> {
-    match UNSUPPORTED_FORMATS.iter().find(|(bytes, ..)| magic.starts_with(bytes)) {
-        Some((_, description, hint)) => {
-            Err(IngestError::unreadable(format!("{name} is {description}")).with_hint(*hint))
-        }
-        None => Ok(()),
-    }
-}
-
-/// Reads the first four bytes of a file, or all of a shorter one.
-fn read_magic_bytes(path: &InputPath) -> std::io::Result<Vec<u8>> {
-    let mut magic = Vec::new();
-    path.open()?.take(MAGIC_BYTES as u64).read_to_end(&mut magic)?;
-    Ok(magic)
 }
 
 /// A file that counts the bytes read from it, for progress reports.

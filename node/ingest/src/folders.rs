@@ -144,9 +144,9 @@ impl FileSearch {
     /// Adds the current files of a Delta table that lie below `folder`. A file that is missing is an error.
     fn add_delta_folder(&mut self, folder: &InputPath, canonical: &InputPath, table: &InputPath) -> Result<()> {
         let mut inputs = Vec::new();
-        for (path, partition) in self.snapshot(table)?.files() {
+        for (path, partition) in &self.snapshot(table)?.files {
             if let Ok(relative) = path.strip_prefix(canonical.as_path()) {
-                inputs.push(InputFile::open_at(&folder.join(relative))?.with_partition(partition.to_vec()));
+                inputs.push(InputFile::open_at(&folder.join(relative))?.with_partition(partition.clone()));
             }
         }
         for input in inputs {
@@ -164,8 +164,7 @@ impl FileSearch {
             let canonical = path.canonicalize()?;
             let folder = canonical.with_path(canonical.as_path().parent().unwrap_or(canonical.as_path()));
             if let Some(table) = self.find_delta_table(&folder)? {
-                let partition = self.snapshot(&table)?.partition_for_file(canonical.as_path());
-                let Some(partition) = partition.map(<[_]>::to_vec) else {
+                let Some(partition) = self.snapshot(&table)?.files.get(canonical.as_path()).cloned() else {
                     self.skip("not in the current version of the Delta table", path);
                     return Ok(());
                 };
@@ -181,8 +180,8 @@ impl FileSearch {
             Entry::Occupied(entry) => Ok(entry.into_mut()),
             Entry::Vacant(entry) => {
                 let snapshot = DeltaSnapshot::read(table)?;
-                let files = messages::pluralize(snapshot.files().count() as u64, "file");
-                let version = snapshot.version();
+                let files = messages::pluralize(snapshot.files.len() as u64, "file");
+                let version = snapshot.version;
                 self.notes.push(format!("{table} is a Delta table; its version {version} has {files}"));
                 Ok(entry.insert(snapshot))
             }

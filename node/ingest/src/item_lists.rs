@@ -176,7 +176,7 @@ fn complete_events(
         return Err(RejectReason::for_field(field, message));
     }
     let events = item_ids.into_iter().map(|item_id| Event { item_id, ..template.clone() });
-    events.map(|event| file.complete_event(event, false, 0).record).collect()
+    events.map(|mut event| file.complete_event(&mut event, false).map(|()| event)).collect()
 }
 
 #[cfg(test)]

@@ -4,11 +4,12 @@
 //! and times may be in many text formats.
 
 use crate::columns::EVENT_FIELDS;
-use crate::event_cells::{read_event, take_cells};
+use crate::event_cells::{field_index, object_cells, read_event};
 use crate::numbers::NumberFormat;
 use crate::row::RejectReason;
 use crate::time;
 use docent_proto::v1;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -83,12 +84,13 @@ impl FieldReader {
         self.0.remove(field).filter(|value| !value.is_null())
     }
 
+    /// Takes a field of type `T`, which `expected` describes.
+    fn take_as<T: DeserializeOwned>(&mut self, field: &str, expected: &str) -> Result<Option<T>> {
+        self.take(field).map(|value| convert(field, expected, value)).transpose()
+    }
+
     fn text(&mut self, field: &str) -> Result<String> {
-        match self.take(field) {
-            None => Ok(String::new()),
-            Some(Value::String(text)) => Ok(text),
-            Some(other) => Err(type_error(field, "a string", &other)),
-        }
+        Ok(self.take_as(field, "a string")?.unwrap_or_default())
     }
 
     fn id(&mut self, field: &str) -> Result<String> {
@@ -96,24 +98,16 @@ impl FieldReader {
     }
 
     fn flag(&mut self, field: &str) -> Result<Option<bool>> {
-        match self.take(field) {
-            None => Ok(None),
-            Some(Value::Bool(flag)) => Ok(Some(flag)),
-            Some(other) => Err(type_error(field, "true or false", &other)),
-        }
+        self.take_as(field, "true or false")
     }
 
     /// Reads a time, given as text or as milliseconds since 1970.
     fn time(&mut self, field: &str) -> Result<Option<i64>> {
         match self.take(field) {
             None => Ok(None),
-            Some(Value::Number(number)) => match number.as_i64() {
-                Some(ms) => Ok(Some(ms)),
-                None => Err(RejectReason::for_field(
-                    field,
-                    format!("{number} is not a whole number of milliseconds since 1970"),
-                )),
-            },
+            Some(Value::Number(number)) => number.as_i64().map(Some).ok_or_else(|| {
+                RejectReason::for_field(field, format!("{number} is not a whole number of milliseconds since 1970"))
+            }),
             Some(Value::String(text)) => {
                 time::parse_date(&text).map(Some).map_err(|message| RejectReason::for_field(field, message))
             }
@@ -133,44 +127,28 @@ impl FieldReader {
         read_string_map(field, self.take(field).unwrap_or_default())
     }
 
-    fn texts(&mut self, field: &str) -> Result<Vec<String>> {
+    /// Reads each element of a list with `read`.
+    fn list(&mut self, field: &str, read: fn(&str, Value) -> Result<String>) -> Result<Vec<String>> {
         let values = match self.take(field) {
-            None => return Ok(Vec::new()),
+            None => Vec::new(),
             Some(Value::Array(values)) => values,
             Some(other) => return Err(type_error(field, "a list of strings", &other)),
         };
-        let mut texts = Vec::with_capacity(values.len());
-        for (index, value) in values.into_iter().enumerate() {
-            match value {
-                Value::String(text) => texts.push(text),
-                other => return Err(type_error(&format!("{field}[{index}]"), "a string", &other)),
-            }
-        }
-        Ok(texts)
-    }
-
-    /// Reads a list of ids, each of which may be text or a whole number.
-    fn ids(&mut self, field: &str) -> Result<Vec<String>> {
-        if let Some(Value::Array(entries)) = self.0.get_mut(field) {
-            for (index, entry) in entries.iter_mut().enumerate() {
-                let Value::Number(number) = entry else { continue };
-                let digits = integer_digits(number)
-                    .map_err(|message| RejectReason::for_field(format!("{field}[{index}]"), message))?;
-                *entry = Value::String(digits);
-            }
-        }
-        self.texts(field)
+        let read_element = |(index, value)| {
+            read(field, value).map_err(|reason| RejectReason::for_field(format!("{field}[{index}]"), reason.message))
+        };
+        values.into_iter().enumerate().map(read_element).collect()
     }
 
     fn reject_unknown_fields(self, known_fields: &str) -> Result<()> {
-        match self.0.into_iter().next() {
-            None => Ok(()),
-            Some((field, _)) => {
-                let message = format!("unknown field; known are {known_fields}");
-                Err(RejectReason::for_field(field, message))
-            }
-        }
+        let Some(field) = self.0.keys().next() else { return Ok(()) };
+        Err(RejectReason::for_field(field, format!("unknown field; known are {known_fields}")))
     }
+}
+
+fn convert<T: DeserializeOwned>(field: &str, expected: &str, value: Value) -> Result<T> {
+    let actual = type_name(&value);
+    T::deserialize(value).map_err(|_| RejectReason::for_field(field, format!("must be {expected}, not {actual}")))
 }
 
 /// Reads an id, which may be text or a whole number.
@@ -190,14 +168,11 @@ pub(crate) fn read_string_map(field: &str, value: Value) -> Result<BTreeMap<Stri
         other => return Err(type_error(field, "an object", &other)),
     };
     let mut map = BTreeMap::new();
-    for (key, value) in entries {
+    for (key, value) in entries.into_iter().filter(|(_, value)| !value.is_null()) {
+        let expected = "a text, a number, true or false, or a list of texts or of numbers";
         let text = match value {
-            Value::Null => continue,
             Value::String(text) => text,
-            other => {
-                let expected = "a text, a number, true or false, or a list of texts or of numbers";
-                attribute_text(&other).ok_or_else(|| type_error(&format!("{field}.{key}"), expected, &other))?
-            }
+            other => attribute_text(&other).ok_or_else(|| type_error(&format!("{field}.{key}"), expected, &other))?,
         };
         map.insert(key, text);
     }
@@ -215,7 +190,7 @@ pub fn attribute_text(value: &Value) -> Option<String> {
 
 /// Joins a list of texts or of numbers as the cluster stores it: `red|blue` or `52.5,13.4`. Returns `None` for any
 /// other value.
-pub fn join_list(value: &Value) -> Option<String> {
+fn join_list(value: &Value) -> Option<String> {
     let entries = value.as_array()?;
     let texts: Option<Vec<&str>> =
         entries.iter().map(|entry| entry.as_str().filter(|text| !text.contains('|'))).collect();
@@ -250,7 +225,8 @@ fn type_error(field: &str, expected: &str, actual: &Value) -> RejectReason {
 /// values.
 pub fn event_from_object(mut object: Map<String, Value>) -> Result<v1::Event> {
     let times = time::TimestampParser { unit: time::TimestampUnit::Ms, ..time::TimestampParser::default() };
-    let event = read_event(&mut take_cells(&mut object), NumberFormat::Point, &times)?;
+    let event = read_event(&mut object_cells(&mut object), NumberFormat::Point, &times)?;
+    object.retain(|key, _| field_index(key).is_none());
     FieldReader(object).reject_unknown_fields(&EVENT_FIELDS.map(|(field, _)| field).join(", "))?;
     Ok(event)
 }
@@ -262,7 +238,7 @@ pub fn item_from_object(object: Map<String, Value>) -> Result<v1::Item> {
     let item = v1::Item {
         item_id: fields.id("item_id")?,
         title: fields.text("title")?,
-        categories: fields.texts("categories")?,
+        categories: fields.list("categories", |field, value| convert(field, "a string", value))?,
         description: fields.text("description")?,
         published_ms: fields.time_with_alias("published_ms", "published")?,
         available_from_ms: fields.time_with_alias("available_from_ms", "available_from")?,
@@ -284,11 +260,7 @@ pub fn item_from_object(object: Map<String, Value>) -> Result<v1::Item> {
 /// count is ignored.
 pub fn user_from_object(object: Map<String, Value>) -> Result<v1::User> {
     let mut fields = FieldReader(object);
-    let mut flags = match fields.take("consent") {
-        None => FieldReader(Map::new()),
-        Some(Value::Object(flags)) => FieldReader(flags),
-        Some(other) => return Err(type_error("consent", "an object", &other)),
-    };
+    let mut flags = FieldReader(fields.take_as("consent", "an object")?.unwrap_or_default());
     let consent = v1::Consent {
         collect: flags.flag("collect")?.unwrap_or(true),
         recommend: flags.flag("recommend")?.unwrap_or(true),
@@ -299,12 +271,12 @@ pub fn user_from_object(object: Map<String, Value>) -> Result<v1::User> {
         user_id: fields.id("user_id")?,
         attributes: fields.string_map("attributes")?,
         consent: Some(consent),
-        blocks: fields.ids("blocks")?,
+        blocks: fields.list("blocks", read_id)?,
         events: 0,
         merged_into: fields.text("merged_into")?,
-        merged: fields.ids("merged")?,
+        merged: fields.list("merged", read_id)?,
         last_erased_ms: fields.time("last_erased_ms")?,
-        opt_out_periods: fields.ids("opt_out_periods")?,
+        opt_out_periods: fields.list("opt_out_periods", read_id)?,
     };
     fields.take("events");
     fields.reject_unknown_fields(

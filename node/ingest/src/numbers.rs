@@ -4,6 +4,7 @@
 //! [`crate::column_formats`].
 
 use crate::messages::shorten_quote;
+use num_bigint::{BigInt, Sign};
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 
@@ -254,6 +255,16 @@ pub(crate) fn parse_currency(unit: &str) -> Option<&'static str> {
         return None;
     }
     CURRENCY_CODES.split(' ').find(|code| *code == unit)
+}
+
+/// Writes a big-endian integer in two's complement, whose last `scale` digits are decimals.
+pub(crate) fn decimal_text(bytes: &[u8], scale: usize) -> String {
+    let number = BigInt::from_signed_bytes_be(bytes);
+    let mut text = format!("{:0width$}", number.magnitude(), width = scale + 1);
+    if scale > 0 {
+        text.insert(text.len() - scale, '.');
+    }
+    if number.sign() == Sign::Minus { format!("-{text}") } else { text }
 }
 
 /// An amount of money.

@@ -4,7 +4,7 @@
 use crate::change_records::{self, is_change_record};
 use crate::columns::{self, FieldSynonyms};
 use crate::currency_column::set_currency;
-use crate::event_cells::{Cell, EventCells, ITEM_ID, OUTCOME, read_event, take_cells};
+use crate::event_cells::{Cell, EventCells, ITEM_ID, OUTCOME, object_cells, read_event};
 use crate::json::JsonObject;
 use crate::nested::{self, ListElement};
 use crate::numbers::NumberFormat;
@@ -99,8 +99,8 @@ impl ObjectMapper {
         if !may_have_list || self.is_mapped("item_id") {
             return false;
         }
-        let item_field = columns::EVENT_FIELDS.iter().find(|(field, _)| *field == "item_id");
-        let key = item_field.and_then(|(field, synonyms)| find_key(object, field, synonyms));
+        let (field, synonyms) = columns::EVENT_FIELDS[ITEM_ID];
+        let key = KeyCandidates::new(object).take(field, synonyms);
         key.is_some_and(|key| object[&key].is_array())
     }
 
@@ -126,7 +126,7 @@ impl ObjectMapper {
             self.warnings.record(unused_key_warning(key));
         }
         let is_rating = mapped.source_key("value").is_some_and(|key| self.is_rating_key(key));
-        let event = self.convert_event(&mut take_cells(&mut mapped.fields), currency)?;
+        let event = self.convert_event(&mut object_cells(&mut mapped.fields), currency)?;
         Ok(event.map(|event| MappedEvent { event, is_rating, element: None }))
     }
 
@@ -139,7 +139,7 @@ impl ObjectMapper {
     }
 
     fn read_list_events(&self, object: &JsonObject) -> Result<Vec<Result<MappedEvent, RejectReason>>, RejectReason> {
-        let map = self.map_with_synonyms(object);
+        let map = self.map_with_synonyms(object)?;
         let elements = nested::expand(object, &map)?;
         match elements.first() {
             None => self.warnings.record("the list is empty, so the line has no event"),
@@ -155,23 +155,13 @@ impl ObjectMapper {
     }
 
     /// Adds the top-level keys that are synonyms of event fields to the explicit pairs, and warns of the other keys.
-    fn map_with_synonyms(&self, object: &JsonObject) -> Vec<(String, String)> {
-        let unmapped_keys = object.keys().filter(|key| !self.is_key_mapped(key));
-        let mut unmapped: JsonObject = unmapped_keys.map(|key| (key.clone(), Value::Null)).collect();
-        let mut map = self.map.clone();
-        let mut candidates = KeyCandidates::new(&unmapped);
-        for (field, synonyms) in columns::EVENT_FIELDS {
-            if !self.is_mapped(field)
-                && let Some(key) = candidates.take(field, synonyms)
-            {
-                unmapped.remove(&key);
-                map.push((field.to_owned(), key));
-            }
-        }
-        for key in unmapped.keys() {
+    fn map_with_synonyms(&self, object: &JsonObject) -> Result<Vec<(String, String)>, RejectReason> {
+        let other_keys = object.keys().filter(|key| !self.is_key_mapped(key)).map(|key| (key.clone(), Value::Null));
+        let mapped = self.map_fields(other_keys.collect(), &columns::EVENT_FIELDS, &[])?;
+        for key in mapped.unmapped.keys() {
             self.warnings.record(unused_key_warning(key));
         }
-        map
+        Ok([self.map.clone(), mapped.source_keys].concat())
     }
 
     fn warn_of_unused_element_keys(&self, element: &ListElement<'_>) {
@@ -192,7 +182,8 @@ impl ObjectMapper {
         index: usize,
     ) -> Result<Option<MappedEvent>, RejectReason> {
         let mut mapped = MappedObject { fields, unmapped: JsonObject::new(), source_keys: Vec::new() };
-        let converted = mapped.check_readable().and_then(|()| self.convert_event(&mut take_cells(&mut mapped.fields), None));
+        let converted =
+            mapped.check_readable().and_then(|()| self.convert_event(&mut object_cells(&mut mapped.fields), None));
         let converted = converted.map_err(|reason| RejectReason {
             message: format!("{} (element {index} of the list, counted from 0)", reason.message),
             ..reason
@@ -211,14 +202,13 @@ impl ObjectMapper {
         cells: &mut EventCells<'_>,
         currency: Option<CurrencyCode>,
     ) -> Result<Option<Event>, RejectReason> {
-        if matches!(&cells[ITEM_ID], Cell::Typed(item_id) if item_id == NOT_SET) {
+        if matches!(&cells[ITEM_ID], Cell::Typed(item_id) if **item_id == NOT_SET) {
             self.warnings.record(format!("an item whose id is {NOT_SET} is left out"));
             return Ok(None);
         }
         let mut event = read_event(cells, self.number_format, &self.timestamp_parser)?;
-        if let Some((_, key)) = self.map.iter().find(|(field, _)| field == "outcome")
-            && let Cell::Typed(outcome) = &cells[OUTCOME]
-        {
+        if let Some((_, key)) = self.map.iter().find(|(field, _)| field == "outcome") {
+            let outcome = if let Cell::Typed(outcome) = &cells[OUTCOME] { &**outcome } else { &Value::Null };
             let cell = outcome.as_str().map_or_else(|| outcome.to_string(), str::to_owned);
             if outcome.is_null() {
                 self.warnings.record(format!("the line has no {key}, which counts as a no"));
@@ -335,10 +325,6 @@ impl KeyCandidates {
         }
         Some(self.0.remove(index?).0)
     }
-}
-
-fn find_key(object: &JsonObject, field: &str, synonyms: &[&str]) -> Option<String> {
-    KeyCandidates::new(object).take(field, synonyms)
 }
 
 /// Returns the warning that an import ignores this key of a JSON object.

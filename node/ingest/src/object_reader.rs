@@ -2,13 +2,13 @@
 
 use crate::change_records::is_change_record;
 use crate::error::{IngestError, Result};
-use crate::event_keys::{EventKeys, EventRecord};
+use crate::event_keys::EventKeys;
 use crate::file::InputFile;
 use crate::json::{self, JsonObject};
 use crate::lines::LineReader;
 use crate::parquet::ParquetRows;
 use crate::plausibility::shell_quote;
-use crate::row::{RejectReason, SourceRow};
+use crate::row::SourceRow;
 use crate::sql_names::table_name;
 use std::io::Read;
 
@@ -47,41 +47,28 @@ impl ObjectReader {
     /// # Errors
     /// The rest of the file cannot be read.
     pub fn next_object(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
-        let mut row = match &mut self.format {
-            ObjectFormat::JsonLines(lines) => {
-                next_json_line(lines, self.may_have_tombstone, &self.input, |text| json::parse_object(text.as_bytes()))?
-            }
-            ObjectFormat::Parquet(rows) => rows.next_row()?,
-        };
-        if let Some(SourceRow { record: Ok(object), .. }) = &mut row {
-            self.complete(object);
-        }
-        Ok(row)
+        let row = self.next_record(None)?;
+        Ok(row.map(|SourceRow { line, record }| SourceRow { line, record: record.map(Option::unwrap_or_default) }))
     }
 
-    /// Like [`ObjectReader::next_object`], but skips the keys that no event needs. Every call of a reader must then be
-    /// this one.
-    pub(crate) fn next_event_record(&mut self, keys: &mut EventKeys) -> Result<Option<SourceRow<EventRecord>>> {
+    /// Like [`ObjectReader::next_object`]. With `keys`, a record is `None` if they hold its values, without those that
+    /// no event needs. Either every call of a reader has `keys`, or none has.
+    pub(crate) fn next_record(
+        &mut self,
+        keys: Option<&mut EventKeys>,
+    ) -> Result<Option<SourceRow<Option<JsonObject>>>> {
         let mut row = match &mut self.format {
-            ObjectFormat::JsonLines(lines) => {
-                next_json_line(lines, self.may_have_tombstone, &self.input, |text| match keys.parse_line(text) {
-                    Some(values) => Ok(EventRecord::Values(values)),
-                    None => json::parse_object(text.as_bytes()).map(EventRecord::Whole),
-                })?
-            }
-            ObjectFormat::Parquet(rows) => rows.next_event_record(keys)?,
+            ObjectFormat::JsonLines(lines) => next_json_line(lines, self.may_have_tombstone, keys)
+                .map_err(|error| IngestError::read_failed(self.input.name(), &error))?,
+            ObjectFormat::Parquet(rows) => rows.next_row(keys)?,
         };
-        if let Some(SourceRow { record: Ok(EventRecord::Whole(object)), .. }) = &mut row {
-            self.complete(object);
+        if let Some(SourceRow { record: Ok(Some(object)), .. }) = &mut row {
+            self.may_have_tombstone = is_change_record(object);
+            for column in self.input.partition() {
+                object.entry(&column.name).or_insert_with(|| column.value.clone().into());
+            }
         }
         Ok(row)
-    }
-
-    fn complete(&mut self, object: &mut JsonObject) {
-        self.may_have_tombstone = is_change_record(object);
-        for column in self.input.partition() {
-            object.entry(&column.name).or_insert_with(|| column.value.clone().into());
-        }
     }
 }
 
@@ -114,16 +101,19 @@ pub(crate) fn reject_json_document(input: &InputFile) -> Result<()> {
     )))
 }
 
-fn next_json_line<T>(
+fn next_json_line(
     lines: &mut LineReader,
     may_have_tombstone: bool,
-    input: &InputFile,
-    parse: impl FnOnce(&str) -> Result<T, RejectReason>,
-) -> Result<Option<SourceRow<T>>> {
-    while let Some(line) = lines.next_line().map_err(|error| IngestError::read_failed(input.name(), &error))? {
+    keys: Option<&mut EventKeys>,
+) -> std::io::Result<Option<SourceRow<Option<JsonObject>>>> {
+    while let Some(line) = lines.next_line()? {
         let is_tombstone = may_have_tombstone && line.bytes.trim_ascii() == b"null";
         if !line.is_blank() && !is_tombstone {
-            let row = SourceRow { line: line.number, record: line.text().and_then(parse) };
+            let record = line.text().and_then(|text| {
+                let is_parsed = keys.is_some_and(|keys| keys.parse_line(text));
+                if is_parsed { Ok(None) } else { json::parse_object(text.as_bytes()).map(Some) }
+            });
+            let row = SourceRow { line: line.number, record };
             lines.recycle(line);
             return Ok(Some(row));
         }

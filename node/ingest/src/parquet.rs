@@ -13,7 +13,7 @@ mod values;
 pub mod writer;
 
 use crate::error::{IngestError, Result};
-use crate::event_keys::{EventKeys, EventRecord};
+use crate::event_keys::EventKeys;
 use crate::file::InputFile;
 use crate::json::JsonObject;
 use crate::row::{RejectReason, SourceRow};
@@ -38,12 +38,13 @@ const MAX_BATCHED_VALUE_BYTES: i64 = 1_024;
 /// The number of rows after which the progress is reported.
 const PROGRESS_ROWS: u64 = 256;
 
-/// The values of a row's top-level columns, or the reason why this row alone cannot be imported.
-type RowResult = Result<Vec<Value>, RejectReason>;
+/// Says why a row alone cannot be imported.
+type RowResult = Result<(), RejectReason>;
 
 /// Decodes the rows of a file. [`ParquetRows`] counts them, so that a decoder that ends early is noticed.
 trait RowDecoder: Send {
-    fn next_row(&mut self) -> Result<Option<RowResult>, ParquetError>;
+    /// Replaces `values` with those of the next row's top-level columns.
+    fn next_row(&mut self, values: &mut Vec<Value>) -> Result<Option<RowResult>, ParquetError>;
 
     /// Leaves out all but the `kept` columns. It must come before the first row. Returns true if `time_column` has
     /// timestamps, which are then read as milliseconds since 1970 and not as text.
@@ -78,35 +79,39 @@ impl ParquetRows {
         Ok(ParquetRows { input, names, is_selective: false, decoder: Box::new(decoder), rows_read: 0, row_count })
     }
 
-    /// Returns the next row; rows are numbered from 1.
-    pub(crate) fn next_row(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
-        let Some(record) = self.next_values()? else { return Ok(None) };
-        Ok(Some(SourceRow { line: self.rows_read, record: record.map(|values| self.to_object(values)) }))
-    }
-
-    /// Like [`ParquetRows::next_row`], but does not decode the columns that no event needs.
-    pub(crate) fn next_event_record(&mut self, keys: &mut EventKeys) -> Result<Option<SourceRow<EventRecord>>> {
-        if self.rows_read == 0 && !self.is_selective && keys.select_columns(&self.names) {
-            self.is_selective = true;
-            let has_milliseconds = catch_panic(|| self.decoder.select(&keys.kept_keys(), keys.key_of("timestamp")));
-            if has_milliseconds.map_err(|reason| read_error(self.input.name(), &reason))? {
-                keys.mapper.timestamp_parser =
-                    TimestampParser { unit: TimestampUnit::Ms, ..TimestampParser::default() };
-            }
+    /// Returns the next row as [`crate::object_reader::ObjectReader::next_record`] does; rows are numbered from 1.
+    pub(crate) fn next_row(
+        &mut self,
+        mut keys: Option<&mut EventKeys>,
+    ) -> Result<Option<SourceRow<Option<JsonObject>>>> {
+        if self.rows_read == 0
+            && let Some(keys) = &mut keys
+        {
+            self.select_columns(keys)?;
         }
-        let Some(record) = self.next_values()? else { return Ok(None) };
-        let record = record.map(|values| {
-            if self.is_selective { EventRecord::Values(values) } else { EventRecord::Whole(self.to_object(values)) }
-        });
+        let mut all_values = Vec::new();
+        let values = keys.filter(|_| self.is_selective).map_or(&mut all_values, |keys| &mut keys.values);
+        let Some(record) = self.next_values(values)? else { return Ok(None) };
+        let record =
+            record.map(|()| (!self.is_selective).then(|| self.names.iter().cloned().zip(all_values).collect()));
         Ok(Some(SourceRow { line: self.rows_read, record }))
     }
 
-    fn to_object(&self, values: Vec<Value>) -> JsonObject {
-        self.names.iter().cloned().zip(values).collect()
+    /// Keeps the decoder from reading the columns that no event needs.
+    fn select_columns(&mut self, keys: &mut EventKeys) -> Result<()> {
+        if self.is_selective || !keys.select_columns(&self.names) {
+            return Ok(());
+        }
+        self.is_selective = true;
+        let has_milliseconds = catch_panic(|| self.decoder.select(&keys.kept_keys(), keys.key_of("timestamp")));
+        if has_milliseconds.map_err(|reason| read_error(self.input.name(), &reason))? {
+            keys.mapper.timestamp_parser = TimestampParser { unit: TimestampUnit::Ms, ..TimestampParser::default() };
+        }
+        Ok(())
     }
 
-    fn next_values(&mut self) -> Result<Option<RowResult>> {
-        let cause = match catch_panic(|| self.decoder.next_row()) {
+    fn next_values(&mut self, values: &mut Vec<Value>) -> Result<Option<RowResult>> {
+        let cause = match catch_panic(|| self.decoder.next_row(values)) {
             Ok(Some(record)) => {
                 self.rows_read += 1;
                 if self.rows_read.is_multiple_of(PROGRESS_ROWS) || self.rows_read == self.row_count {
@@ -191,7 +196,7 @@ impl FileDecoder {
             let pages = decompress::open_pages(self.file.clone(), chunk, row_count, self.limits.page_bytes)?;
             let kind = match ValueKind::for_column(column) {
                 ValueKind::Timestamp { unit_nanos } if self.millisecond_column == Some(index) => {
-                    ValueKind::Milliseconds { unit_nanos }
+                    ValueKind::Milliseconds { units_per_ms: values::MILLISECOND_NANOS / unit_nanos }
                 }
                 kind => kind,
             };
@@ -206,7 +211,7 @@ impl FileDecoder {
 }
 
 impl RowDecoder for FileDecoder {
-    fn next_row(&mut self) -> Result<Option<RowResult>, ParquetError> {
+    fn next_row(&mut self, values: &mut Vec<Value>) -> Result<Option<RowResult>, ParquetError> {
         while self.rows_left_in_group <= 0 {
             if self.next_group == self.metadata.num_row_groups() {
                 return Ok(None);
@@ -215,7 +220,7 @@ impl RowDecoder for FileDecoder {
         }
         self.rows_left_in_group -= 1;
         self.memory.start_row();
-        self.shape.read_row(&mut self.columns).map(Some)
+        self.shape.read_row(&mut self.columns, values).map(Some)
     }
 
     fn select(&mut self, kept: &HashSet<&str>, time_column: Option<&str>) -> Result<bool, ParquetError> {

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 pub(crate) const MAX_PREVIEW_BYTES: usize = 16 << 20;
 
 /// Changes or rejects a record.
-type RecordTransform<T> = Box<dyn FnMut(T) -> Result<T, RejectReason> + Send>;
+type RecordTransform<T> = Box<dyn FnMut(&mut T) -> Result<(), RejectReason> + Send>;
 
 /// What a source said about a row just after it had read it.
 struct RowDetails {
@@ -75,9 +75,7 @@ impl<S: ImportSource> PreviewedSource<S> {
 
     /// Applies `transform` to every record: to the buffered ones now, and to the others as they are read.
     pub fn set_transform(&mut self, mut transform: RecordTransform<S::Record>) {
-        let preview_rows = std::mem::take(&mut self.preview_rows).into_iter();
-        self.preview_rows =
-            preview_rows.map(|row| SourceRow { line: row.line, record: row.record.and_then(&mut transform) }).collect();
+        self.preview_rows.iter_mut().for_each(|row| row.update(&mut transform));
         self.transform = Some(transform);
     }
 
@@ -134,9 +132,8 @@ impl<S: ImportSource> ImportSource for PreviewedSource<S> {
             return Ok(Some(row));
         }
         let mut next = self.source.next_row();
-        if let Some(transform) = &mut self.transform {
-            let Some(row) = next? else { return Ok(None) };
-            next = Ok(Some(SourceRow { line: row.line, record: row.record.and_then(transform) }));
+        if let (Some(transform), Ok(Some(row))) = (&mut self.transform, &mut next) {
+            row.update(transform);
         }
         if let (Some(filter), Ok(Some(row))) = (&mut self.personal_data, &mut next) {
             filter.apply_to_rows([row]);

@@ -11,10 +11,11 @@ use crate::entities::{
 };
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
-use crate::records::{self, DelimitedReader, DelimitedRecord};
-use crate::row::RejectReason;
+use crate::row::{RejectReason, SourceRow};
+use crate::table::TableReader;
 use crate::upload::MAX_UPLOAD_INDEX_BYTES;
 use crate::warnings::ImportWarnings;
+use docent_api::uploads::UploadFormat;
 use docent_proto::v1::Item;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
@@ -72,7 +73,7 @@ struct TablePass {
     range: ItemHashRange,
     /// The index of the file being read.
     file_index: usize,
-    records: DelimitedReader,
+    records: TableReader,
     items: HashMap<String, ItemProperties>,
     buffered_bytes: usize,
 }
@@ -157,22 +158,15 @@ impl PropertyTableSource {
         }
     }
 
-    fn open_records(&self, file_index: usize) -> Result<DelimitedReader> {
-        let (input, _) = &self.tables[file_index];
-        let mut records = self.options.dialect.open_records(input)?;
-        if self.options.dialect.has_header {
-            records::read_header(&mut records, input.name())?;
-        }
-        Ok(records)
+    fn open_records(&self, file_index: usize) -> Result<TableReader> {
+        TableReader::open(&self.tables[file_index].0, &self.options.dialect, UploadFormat::Csv)
     }
 
     /// Returns the next record of the pass, moving on to the next file at the end of one.
-    fn next_record(&self, pass: &mut TablePass) -> Result<Option<DelimitedRecord>> {
+    fn next_record(&self, pass: &mut TablePass) -> Result<Option<SourceRow<Vec<String>>>> {
         loop {
-            let name = self.tables[pass.file_index].0.name();
-            let record = pass.records.next_record().map_err(|error| IngestError::read_failed(name, &error))?;
-            if let Some(record) = record {
-                return Ok(Some(record));
+            if let Some(row) = pass.records.next_row()? {
+                return Ok(Some(row));
             }
             if pass.file_index + 1 == self.tables.len() {
                 return Ok(None);
@@ -253,11 +247,11 @@ impl EntityRowReader for PropertyTableSource {
                 return Ok(Some(EntityRow::new(properties.line, self.build_item(id, properties))));
             }
             let Some(mut pass) = self.take_or_start_pass()? else { return Ok(None) };
-            let Some(DelimitedRecord { line, fields }) = self.next_record(&mut pass)? else {
+            let Some(SourceRow { line, record }) = self.next_record(&mut pass)? else {
                 self.finish_pass(pass);
                 continue;
             };
-            let result = fields.and_then(|cells| self.buffer_line(&mut pass, line, &cells));
+            let result = record.and_then(|cells| self.buffer_line(&mut pass, line, &cells));
             // Several passes yield the items in a random order, in which an upload could not be continued.
             if pass.buffered_bytes > MAX_UPLOAD_INDEX_BYTES && self.tables[pass.file_index].0.is_uploaded() {
                 let message = format!("the items take more than {} MiB of memory", MAX_UPLOAD_INDEX_BYTES >> 20);

@@ -366,7 +366,7 @@ fn read_padded_quoted<'a>(text: &'a str, delimiter: &str, quotes: QuoteStyle, fi
 fn find_delimiter(text: &str, delimiter: &str) -> Option<usize> {
     match delimiter.as_bytes() {
         // Setting up the search for a text takes longer than scanning an ordinary field.
-        &[wanted] => text.bytes().position(|byte| byte == wanted),
+        &[wanted] => memchr::memchr(wanted, text.as_bytes()),
         _ => text.find(delimiter),
     }
 }

@@ -64,6 +64,17 @@ pub struct SourceRow<T> {
     pub record: Result<T, RejectReason>,
 }
 
+impl<T> SourceRow<T> {
+    /// Changes the record where it is, because each move copies it. If `change` fails, the row is rejected.
+    pub(crate) fn update(&mut self, change: impl FnOnce(&mut T) -> Result<(), RejectReason>) {
+        if let Ok(record) = &mut self.record
+            && let Err(reason) = change(record)
+        {
+            self.record = Err(reason);
+        }
+    }
+}
+
 /// A record that can be batched and sent to a cluster.
 pub trait ImportRecord: Send + 'static {
     /// Returns the record's approximate size in memory, which is at least its size on the wire.
@@ -492,21 +503,8 @@ fn id_too_long(field: &str, id: &str) -> RejectReason {
 /// Checks an item as the cluster will.
 pub fn check_item(item: &v1::Item) -> Result<(), RejectReason> {
     check_id("item_id", &item.item_id)?;
-    let item = item::Item {
-        item_id: ItemId::new(&item.item_id)?,
-        title: non_empty(&item.title),
-        categories: item.categories.clone(),
-        description: non_empty(&item.description),
-        published_ms: item.published_ms,
-        available_from_ms: item.available_from_ms,
-        expires_ms: item.expires_ms,
-        attributes: item.attributes.clone(),
-    };
-    Ok(item.validate()?)
-}
-
-fn non_empty(text: &str) -> Option<String> {
-    if text.is_empty() { None } else { Some(text.to_owned()) }
+    item::Item::try_from(item.clone())?;
+    Ok(())
 }
 
 /// Checks a user as the cluster will.

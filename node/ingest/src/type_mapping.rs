@@ -23,7 +23,8 @@ pub struct TypeRule {
 #[derive(Debug, Default)]
 pub struct EventTypeMapper {
     rules: Vec<TypeRule>,
-    declared_types: HashSet<String>,
+    /// Every event is looked up here, so the hash is a fast one.
+    declared_types: HashSet<String, foldhash::fast::RandomState>,
     types_by_spelling: HashMap<String, String>,
 }
 

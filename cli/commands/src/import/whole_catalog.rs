@@ -272,12 +272,12 @@ impl CatalogChanges {
     pub fn with_returns(&self, source: ItemSource) -> Result<ItemSource> {
         let returning = self.returning.clone();
         let mut source = PreviewedSource::read(source, 0)?;
-        source.set_transform(Box::new(move |mut update| {
+        source.set_transform(Box::new(move |update| {
             let mentions_expiry = update.record.expires_ms.is_some() || update.removed_fields.contains(&"expires_at");
             if !mentions_expiry && update.record.title.is_empty() && returning.contains(&update.record.item_id) {
                 update.removed_fields.push("expires_at");
             }
-            Ok(update)
+            Ok(())
         }));
         Ok(Box::new(source))
     }

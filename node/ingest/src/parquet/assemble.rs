@@ -170,13 +170,6 @@ impl ColumnCursor {
         ColumnCursor { column, reader, record: ColumnRecord::default(), batch_rows }
     }
 
-    fn load_row(&mut self, budget: &mut RowBudget) -> Result<(), ParquetError> {
-        if !self.reader.read(&mut self.record, budget)? {
-            return Err(self.corruption_error());
-        }
-        Ok(())
-    }
-
     fn release_row(&mut self) {
         let record = &mut self.record;
         record.position = 0;
@@ -264,14 +257,19 @@ impl RowShape {
         self.fields.iter().map(|field| field.name.clone()).collect()
     }
 
-    /// Reads the next row. A row that is too large is skipped and rejected.
-    pub(super) fn read_row(&self, columns: &mut [ColumnCursor]) -> Result<RowResult, ParquetError> {
+    /// Replaces `row` with the next one. A row that is too large is skipped and rejected.
+    pub(super) fn read_row(
+        &self,
+        columns: &mut [ColumnCursor],
+        row: &mut Vec<Value>,
+    ) -> Result<RowResult, ParquetError> {
         let mut budget = RowBudget::default();
-        let mut row = Vec::with_capacity(self.fields.len());
+        row.clear();
+        row.reserve(self.fields.len());
         for field in &self.fields {
             if matches!(field.shape, FieldShape::Leaf) && field.repetition != Repetition::REPEATED {
                 let column = &mut columns[field.columns.start];
-                if !column.reader.next_scalar(column.batch_rows, &mut row)? {
+                if !column.reader.next_scalar(column.batch_rows, row)? {
                     return Err(column.corruption_error());
                 }
                 if !budget.spend(VALUE_BYTES + row.last().map_or(0, heap_bytes)) {
@@ -280,7 +278,9 @@ impl RowShape {
                 continue;
             }
             for column in &mut columns[field.columns.clone()] {
-                column.load_row(&mut budget)?;
+                if !column.reader.read(&mut column.record, &mut budget)? {
+                    return Err(column.corruption_error());
+                }
                 if budget.is_exceeded() {
                     column.release_row();
                 }
@@ -291,7 +291,7 @@ impl RowShape {
         if budget.is_exceeded() {
             return Ok(Err(RejectReason::for_line(format!("the row is larger than {} MiB", MAX_ROW_BYTES >> 20))));
         }
-        Ok(Ok(row))
+        Ok(Ok(()))
     }
 }
 

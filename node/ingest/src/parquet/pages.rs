@@ -170,26 +170,26 @@ impl PageMemory {
     }
 
     pub(super) fn start_row(&self) {
-        self.row.fetch_add(1, Relaxed);
+        // Only one thread writes, and an atomic addition would cost more than decoding a value.
+        self.row.store(self.row.load(Relaxed) + 1, Relaxed);
     }
 
     /// Wraps the pages of a column, so that reading them fails at the limits.
     pub(super) fn meter(&self, pages: Box<dyn PageReader>, column: &ColumnDescriptor) -> Box<dyn PageReader> {
-        Box::new(MeteredPages {
-            pages,
+        let mut meter = PageMeter {
             memory: self.clone(),
             column_name: column.path().string(),
             repetition_bits: i16::BITS - column.max_rep_level().leading_zeros(),
             data_bytes: 0,
             loaded_in_row: 0,
             row_values: 0,
-        })
+        };
+        process_pages(pages, move |page| meter.count_memory(page).and_then(|()| meter.count_row_values(page)))
     }
 }
 
-/// The pages of one column, each of which is counted against the limits as it is read.
-struct MeteredPages {
-    pages: Box<dyn PageReader>,
+/// Counts the pages of one column against the limits.
+struct PageMeter {
     memory: PageMemory,
     column_name: String,
     /// The width of a repetition level; 0 for a column outside any list.
@@ -201,7 +201,7 @@ struct MeteredPages {
     row_values: u64,
 }
 
-impl MeteredPages {
+impl PageMeter {
     fn count_memory(&mut self, page: &Page) -> Result<(), ParquetError> {
         let entry_bytes = match page.encoding() {
             _ if page.is_dictionary_page() => DICTIONARY_ENTRY_BYTES,
@@ -274,7 +274,22 @@ impl MeteredPages {
     }
 }
 
-impl Iterator for MeteredPages {
+/// Wraps `pages`, so that `process` checks or changes each page that is read.
+pub(super) fn process_pages(
+    pages: Box<dyn PageReader>,
+    process: impl FnMut(&mut Page) -> Result<(), ParquetError> + Send + 'static,
+) -> Box<dyn PageReader> {
+    Box::new(ProcessedPages { pages, process: Box::new(process) })
+}
+
+type PageProcessor = dyn FnMut(&mut Page) -> Result<(), ParquetError> + Send;
+
+struct ProcessedPages {
+    pages: Box<dyn PageReader>,
+    process: Box<PageProcessor>,
+}
+
+impl Iterator for ProcessedPages {
     type Item = Result<Page, ParquetError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -282,13 +297,10 @@ impl Iterator for MeteredPages {
     }
 }
 
-impl PageReader for MeteredPages {
+impl PageReader for ProcessedPages {
     fn get_next_page(&mut self) -> Result<Option<Page>, ParquetError> {
-        let page = self.pages.get_next_page()?;
-        if let Some(page) = &page {
-            self.count_memory(page)?;
-            self.count_row_values(page)?;
-        }
+        let mut page = self.pages.get_next_page()?;
+        page.as_mut().map(&mut self.process).transpose()?;
         Ok(page)
     }
 

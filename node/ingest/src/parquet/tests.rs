@@ -95,7 +95,7 @@ fn write_file_with(path: &Path, fields: &str, columns: Vec<TestColumn>, properti
 }
 
 fn read_all_rows(mut rows: ParquetRows) -> Result<Vec<Result<JsonObject, RejectReason>>> {
-    std::iter::from_fn(|| rows.next_row().transpose()).map(|row| Ok(row?.record)).collect()
+    std::iter::from_fn(|| rows.next_row(None).transpose()).map(|row| Ok(row?.record.map(Option::unwrap))).collect()
 }
 
 fn read_with_limits(
@@ -259,12 +259,12 @@ struct FailingDecoder {
 }
 
 impl RowDecoder for FailingDecoder {
-    fn next_row(&mut self) -> Result<Option<RowResult>, ParquetError> {
+    fn next_row(&mut self, _values: &mut Vec<Value>) -> Result<Option<RowResult>, ParquetError> {
         if self.rows_left == 0 {
             return (self.end)();
         }
         self.rows_left -= 1;
-        Ok(Some(Ok(Vec::new())))
+        Ok(Some(Ok(())))
     }
 }
 

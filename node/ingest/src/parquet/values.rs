@@ -3,6 +3,7 @@
 
 use crate::json;
 use crate::lines::MAX_LINE_BYTES;
+use crate::numbers::decimal_text;
 use jiff::SignedDuration;
 use jiff::civil::{DateTime, date};
 use parquet::basic::{ConvertedType, LogicalType, TimeUnit};
@@ -21,7 +22,7 @@ const DECIMAL_SCALES: std::ops::RangeInclusive<i32> = 0..=76;
 /// Lines, because a cluster can store times that have no text.
 const EXPORTED_TIME_COLUMNS: [&str; 4] = ["published_ms", "available_from_ms", "expires_ms", "last_erased_ms"];
 
-const MILLISECOND_NANOS: i64 = 1_000_000;
+pub(super) const MILLISECOND_NANOS: i64 = 1_000_000;
 const MICROSECOND_NANOS: i64 = 1_000;
 const DAY_NANOS: i128 = 86_400_000_000_000;
 /// The Julian day of 1970-01-01.
@@ -45,7 +46,7 @@ pub(super) enum ValueKind {
     },
     /// A timestamp that is wanted as a number of milliseconds.
     Milliseconds {
-        unit_nanos: i64,
+        units_per_ms: i64,
     },
     Uuid,
     Json,
@@ -122,7 +123,7 @@ pub(super) fn int64(int: i64, kind: ValueKind) -> Value {
             time_text(i128::from(int) * i128::from(unit_nanos), |time| time.time().to_string())
         }
         ValueKind::Timestamp { unit_nanos } => timestamp(i128::from(int) * i128::from(unit_nanos)),
-        ValueKind::Milliseconds { unit_nanos } => (int / (MILLISECOND_NANOS / unit_nanos)).into(),
+        ValueKind::Milliseconds { units_per_ms } => (int / units_per_ms).into(),
         _ => int.into(),
     }
 }
@@ -171,7 +172,7 @@ pub(super) fn bytes(bytes: &[u8], kind: ValueKind) -> Value {
         (ValueKind::Decimal { scale }, _) => decimal(bytes, scale),
         (ValueKind::Uuid, _) => uuid(bytes).into(),
         (ValueKind::Json, _) => json::parse_value(bytes).unwrap_or_else(|reason| unreadable(reason.message)),
-        (ValueKind::Float16, &[low, high]) => float(float16(u16::from_le_bytes([low, high]))),
+        (ValueKind::Float16, &[low, high]) => float(half::f16::from_le_bytes([low, high]).into()),
         (ValueKind::Unsupported(type_name), _) => unsupported(type_name),
         _ => match std::str::from_utf8(bytes) {
             Ok(text) => text.into(),
@@ -191,52 +192,11 @@ fn uuid(bytes: &[u8]) -> String {
     text
 }
 
-/// Decodes an IEEE 754 half-precision number.
-fn float16(bits: u16) -> f32 {
-    let fraction = f32::from(bits & 0x3ff);
-    let magnitude = match i32::from(bits >> 10 & 0x1f) {
-        0 => fraction * 2f32.powi(-24),
-        31 if fraction == 0.0 => f32::INFINITY,
-        31 => f32::NAN,
-        exponent => (1024.0 + fraction) * 2f32.powi(exponent - 25),
-    };
-    if bits >> 15 == 1 { -magnitude } else { magnitude }
-}
-
 /// Writes a big-endian two's complement decimal as exact text without trailing zeros, so that 42.000 is the id `42`.
 fn decimal(bytes: &[u8], scale: i32) -> Value {
     if bytes.len() > MAX_DECIMAL_BYTES || !DECIMAL_SCALES.contains(&scale) {
         return unsupported("DECIMAL with more than 76 digits");
     }
-    let is_negative = bytes.first().is_some_and(|first| *first >= 0x80);
-    // The decimal digits of the magnitude are built least significant first. The magnitude of a negative number is its
-    // complement plus one.
-    let mut digits: Vec<u8> = Vec::new();
-    for &byte in bytes {
-        multiply_add(&mut digits, 256, u32::from(if is_negative { !byte } else { byte }));
-    }
-    multiply_add(&mut digits, 1, u32::from(is_negative));
-
-    let scale = scale as usize;
-    digits.resize(digits.len().max(scale + 1), 0);
-    let text: String = digits.iter().rev().map(|digit| char::from(b'0' + digit)).collect();
-    let (whole, fraction) = text.split_at(text.len() - scale);
-    let fraction = fraction.trim_end_matches('0');
-    let sign = if is_negative { "-" } else { "" };
-    let point = if fraction.is_empty() { "" } else { "." };
-    format!("{sign}{whole}{point}{fraction}").into()
-}
-
-/// Computes `digits * factor + addend` in place, on decimal digits that are stored least significant first.
-fn multiply_add(digits: &mut Vec<u8>, factor: u32, addend: u32) {
-    let mut carry = addend;
-    for digit in digits.iter_mut() {
-        carry += u32::from(*digit) * factor;
-        *digit = (carry % 10) as u8;
-        carry /= 10;
-    }
-    while carry > 0 {
-        digits.push((carry % 10) as u8);
-        carry /= 10;
-    }
+    let text = decimal_text(bytes, scale as usize);
+    if scale == 0 { text.into() } else { text.trim_end_matches('0').trim_end_matches('.').into() }
 }

@@ -86,7 +86,9 @@ impl<R> Column<R> {
                 let entry = "required binary key (STRING); required binary value (STRING);";
                 format!("required group {name} (MAP) {{ repeated group key_value {{ {entry} }} }}")
             }
-            ColumnValue::Struct(fields) => format!("required group {name} {{ {} }}", declarations(fields)),
+            ColumnValue::Struct(fields) => {
+                format!("required group {name} {{ {} }}", fields.iter().map(Column::declaration).collect::<String>())
+            }
         }
     }
 
@@ -114,10 +116,6 @@ impl<R> Column<R> {
         }
         first_leaf + 1
     }
-}
-
-fn declarations<R>(columns: &[Column<R>]) -> String {
-    columns.iter().map(Column::declaration).collect::<Vec<_>>().join(" ")
 }
 
 fn append_all<R>(columns: &[Column<R>], record: &R, leaves: &mut [LeafBuffer], first_leaf: usize) -> usize {
@@ -201,7 +199,9 @@ impl LeafBuffer {
 /// [`ParquetWriter::finish`]. Every error is one of the output.
 pub struct ParquetWriter<'a, R> {
     columns: Vec<Column<R>>,
-    file: RowGroupWriter<'a>,
+    writer: SerializedFileWriter<&'a mut (dyn Write + Send)>,
+    leaves: Vec<LeafBuffer>,
+    buffered_rows: usize,
 }
 
 impl<'a, R> ParquetWriter<'a, R> {
@@ -211,47 +211,28 @@ impl<'a, R> ParquetWriter<'a, R> {
         for column in columns.iter().filter(|column| column.is_unique) {
             properties = properties.set_column_dictionary_enabled(ColumnPath::from(column.name.as_str()), false);
         }
-        let file = RowGroupWriter::new(out, fields, properties.build()).map_err(to_io_error)?;
-        Ok(ParquetWriter { columns, file })
+        let schema = Type::group_type_builder("docent").with_fields(fields).build().map_err(to_io_error)?;
+        let writer = SerializedFileWriter::new(out, schema.into(), properties.build().into()).map_err(to_io_error)?;
+        let leaves = writer.schema_descr().columns().iter().map(|_| LeafBuffer::default()).collect();
+        Ok(ParquetWriter { columns, writer, leaves, buffered_rows: 0 })
     }
 
     pub fn write(&mut self, record: &R) -> io::Result<()> {
-        append_all(&self.columns, record, &mut self.file.leaves, 0);
-        self.file.end_row().map_err(to_io_error)
-    }
-
-    /// Writes the last row group and the footer.
-    pub fn finish(self) -> io::Result<()> {
-        self.file.finish().map_err(to_io_error)
-    }
-}
-
-/// The part of a writer that does not depend on the type of its records.
-struct RowGroupWriter<'a> {
-    writer: SerializedFileWriter<&'a mut (dyn Write + Send)>,
-    leaves: Vec<LeafBuffer>,
-    buffered_rows: usize,
-}
-
-impl<'a> RowGroupWriter<'a> {
-    fn new(
-        out: &'a mut (dyn Write + Send),
-        fields: Vec<TypePtr>,
-        properties: WriterProperties,
-    ) -> Result<RowGroupWriter<'a>, ParquetError> {
-        let schema = Type::group_type_builder("docent").with_fields(fields).build()?;
-        let writer = SerializedFileWriter::new(out, Arc::new(schema), Arc::new(properties))?;
-        let leaves = writer.schema_descr().columns().iter().map(|_| LeafBuffer::default()).collect();
-        Ok(RowGroupWriter { writer, leaves, buffered_rows: 0 })
-    }
-
-    fn end_row(&mut self) -> Result<(), ParquetError> {
+        append_all(&self.columns, record, &mut self.leaves, 0);
         self.buffered_rows += 1;
         let buffered_bytes: usize = self.leaves.iter().map(|leaf| leaf.bytes).sum();
         if self.buffered_rows >= MAX_GROUP_ROWS || buffered_bytes >= MAX_GROUP_BYTES {
-            self.write_group()?;
+            self.write_group().map_err(to_io_error)?;
         }
         Ok(())
+    }
+
+    /// Writes the last row group and the footer.
+    pub fn finish(mut self) -> io::Result<()> {
+        if self.buffered_rows > 0 {
+            self.write_group().map_err(to_io_error)?;
+        }
+        self.writer.close().map(drop).map_err(to_io_error)
     }
 
     fn write_group(&mut self) -> Result<(), ParquetError> {
@@ -263,13 +244,6 @@ impl<'a> RowGroupWriter<'a> {
         }
         self.buffered_rows = 0;
         group.close().map(drop)
-    }
-
-    fn finish(mut self) -> Result<(), ParquetError> {
-        if self.buffered_rows > 0 {
-            self.write_group()?;
-        }
-        self.writer.close().map(drop)
     }
 }
 

@@ -23,9 +23,9 @@ pub(super) async fn map_types(source: BoxedEventSource, target: &ImportTarget<'_
     let mapper = mapper.with_rules(target.type_rules);
     let warnings = source.warnings();
     let mut source = PreviewedSource::read(source, 0)?;
-    source.set_transform(Box::new(move |mut event: Event| {
-        mapper.map_event(&mut event, &warnings);
-        Ok(event)
+    source.set_transform(Box::new(move |event: &mut Event| {
+        mapper.map_event(event, &warnings);
+        Ok(())
     }));
     Ok(Box::new(source))
 }

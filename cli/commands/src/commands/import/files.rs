@@ -265,7 +265,10 @@ async fn in_zone(
     let name = match order_answers::fetch_settings(target.cluster, target.answers).await {
         Ok((_, settings)) => settings.time_zone,
         Err(_) => {
-            open()?;
+            // A dry run does not wait, and opening a file reads a sample of it.
+            if !target.is_dry_run {
+                open()?;
+            }
             order_answers::fetch_for_import(target, options).await?.1.time_zone
         }
     };

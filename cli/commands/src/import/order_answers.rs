@@ -109,13 +109,13 @@ pub fn describe_failure(failure: &CliError) -> String {
 
 /// Returns the error that asks `questions` about the source `name`. Each command in its hint has a line of its own.
 pub fn ask(name: &str, questions: &[OrderQuestion], effect: &str) -> CliError {
-    let zone = jiff::tz::TimeZone::system().iana_name().unwrap_or("UTC").to_owned();
     let command = |status: StatusMeaning| {
         let flags = questions.iter().map(|OrderQuestion { kind, subject, choices, .. }| {
             let (flag, answer) = match kind {
                 OrderQuestionKind::Status => ("status", format!("{subject}={status}")),
                 OrderQuestionKind::Amount => ("amount", format!("{subject}={}", choices[0])),
-                OrderQuestionKind::TimeZone => ("time-zone", zone.clone()),
+                // This machine's zone says nothing about the shop's, so the command must not run as it is printed.
+                OrderQuestionKind::TimeZone => ("time-zone", "ZONE".to_owned()),
             };
             // Control characters do not count when names are compared.
             format!("--{flag}={}", shell_quote(&answer.replace(char::is_control, " ")))
@@ -129,7 +129,9 @@ pub fn ask(name: &str, questions: &[OrderQuestion], effect: &str) -> CliError {
             OrderQuestionKind::Amount => {
                 hint += &format!("\n     {} may be {}", single_line(subject), choices.join(" or "))
             }
-            OrderQuestionKind::TimeZone => hint += &format!("\n     write the shop's zone, if that is not {zone}"),
+            OrderQuestionKind::TimeZone => {
+                hint += "\n     replace ZONE with the zone in which the shop writes its times, such as Europe/Berlin";
+            }
         }
     }
     if questions.iter().any(|question| question.kind == OrderQuestionKind::Status) {

@@ -20,6 +20,7 @@ mod http_types_fields;
 mod import_change_filter;
 mod import_command_line;
 mod import_event_preview;
+mod import_order_answers;
 mod import_order_spool;
 mod import_pipeline;
 mod import_reconciliation;

@@ -103,6 +103,13 @@ impl Shop {
         restored.event_count
     }
 
+    /// Folds the events of format 35.
+    fn migrate(&mut self) {
+        let fold = FoldStep::Fold { user_ids: vec![user_id(0)], after: None, through: None, next_slot: None };
+        self.apply(UserCommand::FoldEvents(FoldStep::Begin));
+        self.apply(UserCommand::FoldEvents(fold));
+    }
+
     fn events(&self) -> Vec<Event> {
         user_shard().events_after(&self.customer.state, &user_id(0), None, (1_000, usize::MAX)).unwrap().0
     }
@@ -356,6 +363,30 @@ fn a_date_covers_its_day_and_a_zone_that_is_named_later_corrects_a_local_time() 
 }
 
 #[test]
+fn an_order_without_a_number_counts_once_when_its_ids_change_with_the_zone() {
+    let read = |wall_hour: i64, offset_minutes: i16| {
+        let time = OrderTime::Local { wall_ms: DAY_MS + wall_hour * HOUR_MS, offset_minutes };
+        let name = format!("ol~{}", time.timestamp_ms());
+        let refund = Refund::new(id(&format!("{name}-refund")), Some(ItemId::new("tea").unwrap()), Some(2.0));
+        Order { number: None, time, refunds: vec![refund], import: Some(1), ..keyed(1, &name, "tea", 9.0) }
+    };
+    for is_format_35 in [false, true] {
+        let mut shop = Shop::default();
+        if is_format_35 {
+            shop.apply(UserCommand::ReplaceEvents { events: order_events(&read(8, 0)).unwrap() });
+        } else {
+            shop.write(read(8, 0));
+        }
+        for offset_minutes in [-300, -300, 120] {
+            shop.write(read(8, offset_minutes));
+            assert_eq!((shop.revenue(), shop.contents().len()), (7.0, 2), "{is_format_35} {offset_minutes}");
+        }
+        shop.write(read(6, 120));
+        assert_eq!(shop.revenue(), 14.0);
+    }
+}
+
+#[test]
 fn a_cancellation_after_an_erasure_corrects_the_results_and_no_id_stays() {
     let mut shop = Shop::default();
     shop.click(DAY_MS - 1);
@@ -395,13 +426,7 @@ fn the_lines_of_format_35_keep_their_revenue_and_their_ids() {
 
     let digest = |shop: &Shop| compute_digest(&shop.customer.state, &|| false).unwrap().unwrap().content;
     let unsettled = digest(&shop);
-    shop.apply(UserCommand::FoldEvents(FoldStep::Begin));
-    shop.apply(UserCommand::FoldEvents(FoldStep::Fold {
-        user_ids: vec![user_id(0)],
-        after: None,
-        through: None,
-        next_slot: None,
-    }));
+    shop.migrate();
     assert!(shop.events().iter().all(|event| event.order().is_some_and(|line| line.marks.standing.is_some())));
     assert_eq!(digest(&shop), unsettled);
     assert_eq!(shop.revenue(), 45.0);
@@ -412,6 +437,21 @@ fn the_lines_of_format_35_keep_their_revenue_and_their_ids() {
     shop.undo(2);
     shop.undo(1);
     assert_eq!(shop.revenue(), 50.0);
+}
+
+#[test]
+fn a_partial_refund_of_format_35_takes_only_its_amount_before_and_after_the_migration() {
+    for reported_price in [None, Some(8.0)] {
+        let mut file = whole(1, &[("shirt/m", 40.0)]);
+        file.refunds = refund("r1", Some("shirt/m"), 10.0).refunds;
+        let purchase = Event { value: reported_price, ..report("purchase", "shirt/m", 0.0) };
+        let mut shop = Shop::default();
+        shop.apply(UserCommand::ReplaceEvents { events: order_events(&file).unwrap() });
+        shop.apply(UserCommand::Append { events: vec![purchase], received_ms: 0 });
+        assert_eq!(shop.revenue(), 30.0);
+        shop.migrate();
+        assert_eq!(shop.revenue(), 30.0);
+    }
 }
 
 /// A state of the order in the shop's books: the amount of each item that it has, and whether it is cancelled.

@@ -17,6 +17,7 @@ use docent_types::order::{Extent, Line, LineKey, Order, OrderStatus, OrderTime, 
 use docent_types::order_line::{LINE_ID_PREFIX, UNKNOWN_PRODUCT_ID};
 use docent_types::schema::orders::StatusMeaning;
 use docent_types::{DAY_MS, EventId, ItemId, UserId};
+use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use std::collections::{HashMap, HashSet};
 
@@ -64,6 +65,7 @@ pub struct OrderAssembler {
     event_type: Option<String>,
     feed: u16,
     zone: Option<TimeZone>,
+    has_converted_times: bool,
     /// Converts local times, for a zone that the collection has not remembered.
     pub applies_zone: bool,
     /// How much of their orders the rows have. By default, a file has all.
@@ -89,6 +91,7 @@ impl OrderAssembler {
             event_type: Some(defaults.event_type.clone()).filter(|name| !name.is_empty()),
             feed: u16::from_le_bytes([hash.as_bytes()[0], hash.as_bytes()[1]]),
             zone: source.zone,
+            has_converted_times: source.has_converted_times,
             applies_zone: false,
             warnings: source.file.warnings,
             amounts: source.amounts,
@@ -366,7 +369,19 @@ impl OrderAssembler {
         for row in credits.iter().filter(|row| !is_voucher(row)) {
             builder.add_credit(self, row)?;
         }
-        Ok(builder.read)
+        let mut read = builder.read;
+        // The ids of these lines have changed with the zone, so only their wall clock finds the stored ones.
+        if self.has_converted_times && read.order.number.is_none() {
+            read.order.time = self.to_wall_clock(read.order.time).unwrap_or(read.order.time);
+        }
+        Ok(read)
+    }
+
+    fn to_wall_clock(&self, time: OrderTime) -> Option<OrderTime> {
+        let OrderTime::Exact(time_ms) = time else { return None };
+        let offset_minutes = self.zone.as_ref()?.to_offset(Timestamp::from_millisecond(time_ms).ok()?).seconds() / 60;
+        let wall_ms = time_ms + i64::from(offset_minutes) * 60_000;
+        Some(OrderTime::Local { wall_ms, offset_minutes: offset_minutes as i16 })
     }
 
     /// Returns an order as it is sent.

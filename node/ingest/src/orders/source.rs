@@ -143,6 +143,8 @@ pub struct OrderRowSource {
     pub(super) amounts: AmountColumns,
     pub(super) settings: OrderSettings,
     pub(super) zone: Option<TimeZone>,
+    /// Whether the source has local times, which were converted from the collection's zone before they got here.
+    pub has_converted_times: bool,
     format_notes: Vec<String>,
     frequent_customers: FrequentCustomers,
     current: OrderHeader,
@@ -239,6 +241,7 @@ impl OrderRowSource {
             amounts,
             settings: settings.clone(),
             zone: zone.map_err(|error| IngestError::invalid_options(error.message))?,
+            has_converted_times: false,
             format_notes: formats.notes(),
             frequent_customers: FrequentCustomers::default(),
             current: OrderHeader::default(),

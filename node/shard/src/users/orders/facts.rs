@@ -48,14 +48,27 @@ pub struct OrderFacts {
 /// Returns the number of an event's order, unless only the schema can tell whether the event is a sale, or it is only a
 /// browser's claim.
 pub(crate) fn settled_number<'a>(event: &EventRecord<'a>) -> Option<&'a str> {
-    let is_settled = event.event_type == PURCHASE_TYPE || DEFAULT_REFUND_TYPES.contains(&event.event_type);
-    order_number(event).filter(|_| is_settled && !event.is_from_browser())
+    order_number(event).filter(|_| has_settled_type(event) && !event.is_from_browser())
 }
 
 /// Like [`settled_number`], also for the lines of any other type that a source of orders has written.
 pub(super) fn line_number<'a>(event: &EventRecord<'a>) -> Option<&'a str> {
     let is_stated = event.order().is_some() && !event.is_from_browser();
     if is_stated { order_number(event) } else { settled_number(event) }
+}
+
+/// Returns the facts of a table's event whose order has no number, if its time may have been read from a wall clock.
+/// Format 35 does not note that, and stores some lines as plain events.
+pub(super) fn unnumbered_local_event(event: &EventRecord<'_>) -> Option<OrderFacts> {
+    let may_be_local = match event.order() {
+        Some(line) => line.marks.offset_minutes.is_some() || line.marks.feed.is_none(),
+        None => has_settled_type(event),
+    };
+    (may_be_local && order_number(event).is_none()).then(|| OrderFacts::read(event)).filter(OrderFacts::is_table)
+}
+
+fn has_settled_type(event: &EventRecord<'_>) -> bool {
+    event.event_type == PURCHASE_TYPE || DEFAULT_REFUND_TYPES.contains(&event.event_type)
 }
 
 fn order_number<'a>(event: &EventRecord<'a>) -> Option<&'a str> {
@@ -106,6 +119,11 @@ impl OrderFacts {
         self.reporter.source.is_table()
     }
 
+    /// Returns what the source's clock showed, read as if it were UTC.
+    pub(super) fn wall_ms(&self) -> i64 {
+        self.time_ms.saturating_add(i64::from(self.marks.offset_minutes.unwrap_or(0)) * 60_000)
+    }
+
     /// Returns true if both events are of the same order, and different sources have them.
     pub fn is_from_other_copy(&self, other: &OrderFacts) -> bool {
         self.reporter != other.reporter && self.may_be_one_order(other)
@@ -128,12 +146,9 @@ impl OrderFacts {
         let clock = |event: &OrderFacts| {
             (event.is_line, event.reporter.feed.is_some(), event.marks.is_date, event.marks.offset_minutes.is_some())
         };
-        let wall_ms = |event: &OrderFacts| {
-            event.time_ms.saturating_add(i64::from(event.marks.offset_minutes.unwrap_or(0)) * 60_000)
-        };
         let has_same_clock = self.is_line && self.reporter.feed.is_some() && clock(self) == clock(other);
         let is_in_window = if has_same_clock {
-            wall_ms(self).abs_diff(wall_ms(other)) < DAY_MS.unsigned_abs() / 2
+            self.wall_ms().abs_diff(other.wall_ms()) < DAY_MS.unsigned_abs() / 2
         } else {
             later.time_ms.saturating_sub(earlier.time_ms) < limit_ms
         };

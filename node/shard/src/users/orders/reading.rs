@@ -45,6 +45,7 @@ pub(super) struct Revision<'a> {
 
 impl<'a> Revision<'a> {
     /// Applies `order`, whose events are `records`. `stored` has the events with its number or with one of their ids.
+    /// In place of a number, it goes by the wall clock.
     pub(super) fn new(
         order: &'a Order,
         mut records: Vec<EventRecord<'a>>,
@@ -181,9 +182,10 @@ impl<'a> Revision<'a> {
     /// Returns true if a stored event of the same item is this line or refund under another id.
     fn is_same_line(&self, event: &OrderEvent<'a>, stated: &OrderFacts) -> bool {
         let stored = &event.facts;
-        // The id of a line without a key depends on its time.
+        // An id depends on the time if its line has no key, or its order has no number.
         let has_key = self.order.lines.iter().any(|line| line.key != LineKey::Product);
-        let is_redated = stored.is_line && !has_key && stored.time_ms != stated.time_ms;
+        let has_dated_id = (stored.is_line && !has_key) || self.order.number.is_none();
+        let is_redated = has_dated_id && stored.time_ms != stated.time_ms;
         let is_alike = stored.is_line == stated.is_line && (stored.is_line || stored.amount == stated.amount);
         is_alike && (self.replaces(event) || stored.marks.feed != stated.marks.feed || is_redated)
     }
@@ -229,8 +231,9 @@ impl<'a> Revision<'a> {
         let mut revised = revise(&stored, &record, facts.lacks_product_id);
         let is_repeated = if is_other_id {
             let sale = |event: &EventRecord<'a>| (event.event_type, event.value, event.context_value(CURRENCY_KEY));
-            sale(&stored) == sale(&revised)
-                && (stored_facts.marks.feed != facts.marks.feed || stored.timestamp_ms == revised.timestamp_ms)
+            // Only its time finds an event without a number again, so that must be corrected whatever its feed.
+            let keeps_time = stored_facts.marks.feed != facts.marks.feed && facts.number.is_some();
+            sale(&stored) == sale(&revised) && (keeps_time || stored.timestamp_ms == revised.timestamp_ms)
         } else {
             has_same_content(&stored, &revised)
         };

@@ -1,6 +1,6 @@
 //! Writes readings of orders, and settles orders again after other writes have changed their events.
 
-use super::facts::{OrderFacts, line_number, settled_number};
+use super::facts::{OrderFacts, line_number, settled_number, unnumbered_local_event};
 use super::reading::Revision;
 use super::settlement::{needs_settlement, net_revenue, settle};
 use crate::ApplyEffects;
@@ -21,7 +21,7 @@ use docent_types::event_block::BlockWriter;
 use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::limits::MAX_ERASED_EVENT_IDS;
 use docent_types::line_marks::Standing;
-use docent_types::order::{Order, OrderChange, OrderOutcome};
+use docent_types::order::{Order, OrderChange, OrderOutcome, OrderTime};
 use docent_types::results::REVENUE_SCALE;
 use docent_types::{Keyspace, Result, UserId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +39,8 @@ struct OwnerWrite<'o, 'a> {
     owner: Owner<'a>,
     editor: EventEditor<'a>,
     ids_by_number: BTreeMap<&'a str, Vec<&'a str>>,
+    /// By their wall clock, the events without a number that were stored under another time zone.
+    ids_by_wall_ms: BTreeMap<i64, Vec<&'a str>>,
     next_sequence: &'o mut EventSequence,
     /// See [`ApplyEffects::added_events`].
     added: Option<BlockWriter<'a>>,
@@ -133,18 +135,27 @@ impl UserShard {
 
         let stored = self.events(user_id);
         let mut numbered_ids: Vec<(&str, String)> = Vec::new();
+        let mut rezoned_ids: Vec<(i64, String)> = Vec::new();
         if is_known {
             let numbers = BTreeSet::from_iter(orders.iter().filter_map(|(_, order)| order.number.as_deref()));
+            let local_times = BTreeMap::from_iter(orders.iter().filter_map(|(_, order)| unnumbered_local_time(order)));
             stored.for_each(tx, |event| {
                 let number = line_number(event).and_then(|number| numbers.get(number));
                 numbered_ids.extend(number.map(|number| (*number, event.event_id.to_owned())));
+                if !local_times.is_empty() {
+                    let wall_ms = find_rezoned_order(event, &local_times);
+                    rezoned_ids.extend(wall_ms.map(|wall_ms| (wall_ms, event.event_id.to_owned())));
+                }
                 Ok(())
             })?;
         }
         let mut ids_by_number: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         numbered_ids.iter().for_each(|(number, id)| ids_by_number.entry(number).or_default().push(id));
+        let mut ids_by_wall_ms: BTreeMap<i64, Vec<&str>> = BTreeMap::new();
+        rezoned_ids.iter().for_each(|(wall_ms, id)| ids_by_wall_ms.entry(*wall_ms).or_default().push(id));
         let stated_ids = orders.iter().flat_map(|(_, order)| order.event_ids());
-        let ids = Vec::from_iter(numbered_ids.iter().map(|(_, id)| id.as_str()).chain(stated_ids));
+        let found_ids = ids_by_number.values().chain(ids_by_wall_ms.values()).flatten().copied();
+        let ids = Vec::from_iter(found_ids.chain(stated_ids));
         let placement = if orders[0].1.import.is_some() { Placement::Bulk } else { Placement::Single };
         let loaded = if is_known { stored.load(tx, ids, placement)? } else { stored.load_none(tx, ids, placement)? };
 
@@ -152,6 +163,7 @@ impl UserShard {
             owner,
             editor: loaded.edit()?,
             ids_by_number,
+            ids_by_wall_ms,
             next_sequence,
             added: is_in_base.then(BlockWriter::default),
             replaced: Vec::new(),
@@ -258,6 +270,23 @@ impl UserShard {
     }
 }
 
+/// Returns the wall clock and the offset in minutes of an order that has a local time and no number.
+fn unnumbered_local_time(order: &Order) -> Option<(i64, i16)> {
+    match order.time {
+        OrderTime::Local { wall_ms, offset_minutes } if order.number.is_none() => Some((wall_ms, offset_minutes)),
+        _ => None,
+    }
+}
+
+/// Returns the wall clock among `local_times` that an event has under another offset.
+fn find_rezoned_order(event: &EventRecord<'_>, local_times: &BTreeMap<i64, i16>) -> Option<i64> {
+    let facts = unnumbered_local_event(event)?;
+    // A credit note is dated a millisecond after its order.
+    let (wall_ms, offset_minutes) =
+        local_times.range(facts.wall_ms().saturating_sub(1)..=facts.wall_ms()).next_back()?;
+    (facts.marks.offset_minutes.unwrap_or(0) != *offset_minutes).then_some(*wall_ms)
+}
+
 fn is_refusal(outcome: &EventOutcome) -> bool {
     matches!(outcome, EventOutcome::Erased | EventOutcome::NotCollected)
 }
@@ -337,7 +366,8 @@ impl Owner<'_> {
 impl<'a> OwnerWrite<'_, 'a> {
     fn write(&mut self, order: &'a Order) -> Result<OrderOutcome> {
         let numbered = order.number.as_deref().and_then(|number| self.ids_by_number.get(number));
-        let mut ids = Vec::from_iter(numbered.into_iter().flatten().copied().chain(order.event_ids()));
+        let rezoned = unnumbered_local_time(order).and_then(|(wall_ms, _)| self.ids_by_wall_ms.get(&wall_ms));
+        let mut ids = Vec::from_iter(numbered.or(rezoned).into_iter().flatten().copied().chain(order.event_ids()));
         ids.sort_unstable();
         ids.dedup();
         let mut stored = Vec::new();

@@ -221,6 +221,52 @@ class PostgresTests(unittest.TestCase):
             cluster.call("PUT", "/v1/schema", cluster.call("GET", "/v1/schema") | {"order_statuses": {"Ready": "sale"}})
             wait_until("the second order is stored", lambda: len(export(cluster, "events")) == 2)
 
+    def test_a_poll_shares_a_discount_among_all_lines_of_an_order_although_one_has_changed(self) -> None:
+        self.server.sql(f"""
+            DROP TABLE IF EXISTS sales;
+            CREATE TABLE sales (
+                id int, number int, product int, price int, discount int, cancelled bit(1),
+                changed {self.local_time_type});
+            INSERT INTO sales VALUES
+                (1, 1, 1, 60, 20, b'0', '2026-01-01'), (2, 1, 2, 40, 20, b'0', '2026-01-01'),
+                (3, 2, 3, 50, 0, b'0', '2026-01-01'), (4, 2, 4, 10, 0, b'1', '2026-01-01'),
+                (5, 2, 5, 20, 0, b'0', '2026-01-01'), (6, NULL, 6, 7, 0, b'0', '2026-01-01')""")
+        query = """--events-query=
+            SELECT id AS line_id, number AS order_id, 'ann' AS user_id, product AS item_id, 1 AS quantity, price,
+                discount AS order_discount, cancelled, CAST('2026-01-01' AS date) AS timestamp
+            FROM sales WHERE changed >= :since -- the end"""
+        with start_cluster() as cluster, Connector(cluster, self.server, query):
+
+            def paid() -> dict[str, float]:
+                sales = [event for event in export(cluster, "events") if event["type"] == "purchase"]
+                return {event["item_id"]: event["value"] for event in sales}
+
+            wait_until("the first poll is recorded", lambda: "follows " in cluster.run_cli("status"))
+            self.assertEqual(paid(), {"1": 48, "2": 32, "3": 50, "5": 20, "6": 7})
+            self.server.sql("""
+                BEGIN;
+                DELETE FROM sales WHERE id = 5;
+                UPDATE sales SET price = price + 100, changed = now() WHERE id IN (2, 3, 6);
+                COMMIT;""")
+            expected = {"1": 54, "2": 126, "3": 150, "6": 107}
+            with contextlib.suppress(TimeoutError):
+                wait_until("the change is stored", lambda: paid() == expected, timeout_seconds=30)
+            self.assertEqual(paid(), expected)
+
+    def test_orders_without_a_number_count_once_when_their_zone_is_named_later(self) -> None:
+        self.server.sql("""
+            INSERT INTO order_lines
+            VALUES (1, 1, 1, 1, 1, 'paid', '2026-01-01'), (2, 1, 1, 2, 1, 'paid', '2026-01-01')""")
+        noon = f"CAST('2026-01-01 12:00' AS {self.local_time_type})"
+        query = f"""--events-query=
+            SELECT id AS line_id, customer AS user_id, product AS item_id, quantity, 3 AS price, {noon} AS timestamp
+            FROM order_lines"""
+        with start_cluster() as cluster:
+            for flags, hour in [([], 12), (["--time-zone=America/Bogota"], 17), (["--time-zone=Asia/Tokyo"], 3)]:
+                self.run_import(cluster, query, *flags)
+                hours = [time.gmtime(event["timestamp"] / 1_000).tm_hour for event in export(cluster, "events")]
+                self.assertEqual(hours, [hour, hour])
+
     def test_an_import_verifies_tls_cannot_write_and_stores_nothing_of_a_failed_query(self) -> None:
         title = 'Thé "vert", 🍵'
         self.server.sql(f"CREATE SEQUENCE counter; UPDATE products SET name = '{title}', price = NULL WHERE id = 1")
@@ -267,6 +313,16 @@ class MariadbTests(PostgresTests):
     local_time_type = "datetime"
     binary_id = "CAST(unhex(repeat('ff', 16)) AS binary(16))"
     two_categories = "JSON_ARRAY('green', 'loose')"
+
+    def test_a_timestamp_is_an_instant_whatever_the_zone_of_the_collection(self) -> None:
+        self.server.sql("""
+            SET time_zone = '+00:00';
+            INSERT INTO order_lines VALUES (1, 1, 1, 1, 1, 'paid', '2026-01-01 12:00')""")
+        with start_cluster() as cluster:
+            orders = ORDERS.replace("CAST('2026-01-01' AS date)", "changed")
+            self.run_import(cluster, f"--events-query={orders}", "--time-zone=Asia/Tokyo")
+            [event] = export(cluster, "events")
+            self.assertEqual(time.gmtime(event["timestamp"] / 1_000).tm_hour, 12)
 
     def test_a_certificate_of_version_1_is_verified(self) -> None:
         with start_database(MariadbServer) as server, start_cluster() as cluster:

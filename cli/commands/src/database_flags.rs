@@ -109,8 +109,8 @@ pub struct QueryRows {
     /// The header alone.
     pub header: InputFile,
     pub row_count: u64,
-    /// Whether a column holds times of day without a zone.
-    pub has_local_times: bool,
+    /// The columns that hold times of day without a zone. If the collection has one, `table` has them in UTC.
+    pub local_time_columns: Vec<String>,
 }
 
 /// The results of the queries that the flags have.

@@ -222,7 +222,7 @@ struct DatabaseConnector<'a> {
     /// The answers with which the last poll has read its orders.
     settings: Option<OrderSettings>,
     inferred_amounts: InferredAmounts,
-    /// Whether the next poll must reconcile, because an answer has changed or only whole orders can settle a doubt.
+    /// Whether the next poll must reconcile, because an answer has changed or only all orders can settle a doubt.
     needs_all_rows: bool,
     logged_warnings: BTreeSet<String>,
 }
@@ -366,7 +366,7 @@ impl DatabaseConnector<'_> {
     fn report_questions(&mut self, returned: &ReturnedLines, has_all_rows: bool, progress: &mut PollProgress) {
         let has = |kind| returned.questions.iter().any(|question| question.kind == kind);
         progress.has_held_orders = has(OrderQuestionKind::Status) || has(OrderQuestionKind::Amount);
-        // A poll may have only some lines of an order, which cannot make its total.
+        // The few orders of a poll may not show what a column means.
         if !has_all_rows && has(OrderQuestionKind::Amount) && self.failed_reconciliation.is_none() {
             self.needs_all_rows = true;
         } else if !returned.questions.is_empty() {
@@ -405,11 +405,14 @@ impl DatabaseConnector<'_> {
         progress: &mut PollProgress,
     ) -> Result<Option<ReturnedLines>, PollFault> {
         // The items are read last and stored first, so that every order finds its products.
-        let events = self.reader.read(QueryKind::Events, since_ms).await;
+        let (events, has_whole_orders) = match self.read_events(since_ms).await {
+            Ok((rows, has_whole_orders)) => (Ok(rows), has_whole_orders),
+            Err(failure) => (Err(failure), false),
+        };
         let users = self.reader.read(QueryKind::Users, since_ms).await;
         let items = self.reader.read(QueryKind::Items, None).await;
         let catalog = items.as_ref().ok().cloned().flatten();
-        let has_local_times = matches!(&events, Ok(Some(rows)) if rows.has_local_times);
+        let has_local_times = matches!(&events, Ok(Some(rows)) if !rows.local_time_columns.is_empty());
 
         let has_items = self.store(QueryKind::Items, items, None, progress).await;
         let has_users = self.store(QueryKind::Users, users, None, progress).await;
@@ -417,8 +420,9 @@ impl DatabaseConnector<'_> {
             self.warn_once("events wait while --users-query fails, because it may hold refusals of consent");
             return Ok(None);
         }
-        let extent = if since_ms.is_none() && !self.args.keep_missing_lines { Extent::Whole } else { Extent::Partial };
-        let tracker = LineTracker::new(self.reader.connector_id(), extent, self.inferred_amounts.clone());
+        let extent = if has_whole_orders && !self.args.keep_missing_lines { Extent::Whole } else { Extent::Partial };
+        let mut tracker = LineTracker::new(self.reader.connector_id(), extent, self.inferred_amounts.clone());
+        tracker.time_zone.clone_from(&self.reader.time_zone);
         if !self.store(QueryKind::Events, events, Some(&tracker), progress).await {
             return Ok(None);
         }
@@ -442,6 +446,22 @@ impl DatabaseConnector<'_> {
             progress.faults.extend(repetition.faults);
         }
         Ok(has_users.then_some(returned))
+    }
+
+    /// Runs the query of events, and says whether the result has all lines of its orders.
+    ///
+    /// What was paid for a line depends on the others: they share its order's discount, and one may be a voucher. If
+    /// the changed rows are order lines, their orders are therefore read as a whole.
+    async fn read_events(&self, since_ms: Option<i64>) -> Result<(Option<QueryRows>, bool)> {
+        let rows = self.reader.read(QueryKind::Events, since_ms).await?;
+        let Some(since_ms) = since_ms else { return Ok((rows, true)) };
+        if self.reader.has_incremental_events()
+            && let Some(changed) = rows.as_ref().filter(|rows| rows.row_count > 0)
+            && let Some(columns) = database::find_order_columns(changed, &self.args.database)?
+        {
+            return Ok((self.reader.read_whole_orders(since_ms, columns).await?, true));
+        }
+        Ok((rows, false))
     }
 
     /// Imports the result of one query. Returns false after adding a fault to `progress`.

@@ -109,7 +109,8 @@ async fn copy_rows(connection: &mut Conn, request: &QueryRequest<'_>) -> Result<
     let columns = connection.prep(statement.as_str()).await.map_err(to_cli_error)?.columns();
     let names: Vec<String> = columns.iter().map(|column| column.name_str().into_owned()).collect();
     let mut spool = RowSpool::create(&names)?;
-    spool.has_local_times = columns.iter().any(|column| column.column_type() == ColumnType::MYSQL_TYPE_DATETIME);
+    let local_columns = columns.iter().filter(|column| column.column_type() == ColumnType::MYSQL_TYPE_DATETIME);
+    spool.local_time_columns = local_columns.map(|column| column.name_str().into_owned()).collect();
     let mut rows = connection.query_iter(statement.as_str()).await.map_err(to_cli_error)?;
     let mut line = Vec::new();
     while let Some(row) = rows.next().await.map_err(to_cli_error)? {
@@ -133,7 +134,9 @@ fn push_value(line: &mut Vec<u8>, column: &Column, bytes: &[u8], time_zone: Opti
             let number = bytes.iter().fold(0_u64, |number, byte| (number << 8) | u64::from(*byte));
             push_cell(line, number.to_string().as_bytes());
         }
-        ColumnType::MYSQL_TYPE_DATE | ColumnType::MYSQL_TYPE_TIMESTAMP => push_time(line, bytes, None),
+        ColumnType::MYSQL_TYPE_DATE => push_time(line, bytes, None),
+        // It comes in the session's zone. Unless the cell says so, it would be read in that of the collection.
+        ColumnType::MYSQL_TYPE_TIMESTAMP => push_time(line, bytes, Some(&TimeZone::UTC)),
         ColumnType::MYSQL_TYPE_DATETIME => push_time(line, bytes, time_zone),
         ColumnType::MYSQL_TYPE_VECTOR => push_cell(line, vector_text(bytes).as_bytes()),
         ColumnType::MYSQL_TYPE_STRING

@@ -99,7 +99,8 @@ async fn copy_rows(client: Client, request: &QueryRequest<'_>) -> Result<RowSpoo
     let mut spool = RowSpool::create(&names)?;
     let columns: Vec<String> = names.iter().map(|name| format!("\"{}\"", name.replace('"', "\"\""))).collect();
     let types = read_column_types(&client, &statement, &columns).await.map_err(to_cli_error)?;
-    spool.has_local_times = types.iter().any(|type_name| type_name == LOCAL_TIME_TYPE);
+    let local_columns = names.iter().zip(&types).filter(|(_, type_name)| *type_name == LOCAL_TIME_TYPE);
+    spool.local_time_columns = local_columns.map(|(name, _)| name.clone()).collect();
     let mut cells = Vec::new();
     for (column, type_name) in columns.iter().zip(&types) {
         cells.push(cell_expression(column, type_name, request.time_zone));

@@ -1,6 +1,7 @@
 //! The text of a query, and the time that replaces its `:since`.
 
 use crate::time_zone::earliest_reading;
+use docent_commands::commands::import::database::OrderColumns;
 use docent_commands::error::{CliError, Result};
 use docent_commands::settings_file;
 use jiff::Timestamp;
@@ -24,13 +25,26 @@ pub(crate) struct QueryRequest<'a> {
     pub(crate) since_ms: Option<i64>,
     /// The zone of the times that have none, if the user has named it.
     pub(crate) time_zone: Option<&'a TimeZone>,
+    /// If it is set, a changed row brings all rows of its order. The names are quoted.
+    pub(crate) order_columns: Option<OrderColumns>,
     pub(crate) timeout: Duration,
 }
 
 impl QueryRequest<'_> {
     /// Returns the statement to run.
     pub(crate) fn statement(&self) -> String {
-        self.query.with_since(self.since_ms.map_or(0, |since_ms| earliest_reading(since_ms, self.time_zone)))
+        let since_ms = self.since_ms.map_or(0, |since_ms| earliest_reading(since_ms, self.time_zone));
+        let changed = self.query.with_since(since_ms);
+        let Some(OrderColumns { key, times }) = &self.order_columns else { return changed };
+        let all = self.query.with_since(0);
+        let sorting = [key.as_slice(), times].concat().join(", ");
+        // `IN` never finds a row whose key is NULL. An `OR` in place of the union would rule out the use of an index.
+        let lacks_key = key.join(" IS NULL OR ") + " IS NULL";
+        let key = key.join(", ");
+        format!(
+            "SELECT * FROM (\n{all}\n) AS all_rows WHERE ({key}) IN (SELECT {key} FROM (\n{changed}\n) AS changed) \
+             UNION ALL SELECT * FROM (\n{changed}\n) AS changed WHERE {lacks_key} ORDER BY {sorting}"
+        )
     }
 }
 
@@ -93,7 +107,8 @@ mod tests {
         const DAY_MS: i64 = 86_400_000;
         let query = SqlQuery::from_flag("q", Some(":since")).unwrap().unwrap();
         let since_ms = Some(10 * DAY_MS);
-        let request = QueryRequest { query: &query, since_ms, time_zone: None, timeout: Duration::ZERO };
+        let request =
+            QueryRequest { query: &query, since_ms, time_zone: None, order_columns: None, timeout: Duration::ZERO };
         assert_eq!(request.statement(), "'1970-01-10 12:00:00'");
     }
 }

@@ -4,6 +4,7 @@ use crate::address::{DatabaseAddress, DatabaseEngine};
 use crate::position::SourcePosition;
 use crate::query::{QueryRequest, SqlQuery};
 use crate::{mysql, postgres};
+use docent_commands::commands::import::database::OrderColumns;
 use docent_commands::database_flags::{DatabaseFlags, DatabaseRows, QueryRows};
 use docent_commands::error::{CliError, Result};
 use docent_commands::import::reconciliation::stable_hash;
@@ -98,13 +99,39 @@ impl DatabaseReader {
 
     /// Runs a query if the command has it. `since_ms` is by the server's clock, and `None` asks for all rows.
     pub(crate) async fn read(&self, kind: QueryKind, since_ms: Option<i64>) -> Result<Option<QueryRows>> {
+        self.read_rows(kind, since_ms, None).await
+    }
+
+    /// Reads all lines of the orders of which a line has changed.
+    pub(crate) async fn read_whole_orders(
+        &self,
+        since_ms: i64,
+        mut columns: OrderColumns,
+    ) -> Result<Option<QueryRows>> {
+        let quote = match self.address.engine {
+            DatabaseEngine::Postgres => "\"",
+            DatabaseEngine::Mysql => "`",
+        };
+        for name in columns.key.iter_mut().chain(&mut columns.times) {
+            *name = format!("{quote}{}{quote}", name.replace(quote, &quote.repeat(2)));
+        }
+        self.read_rows(QueryKind::Events, Some(since_ms), Some(columns)).await
+    }
+
+    async fn read_rows(
+        &self,
+        kind: QueryKind,
+        since_ms: Option<i64>,
+        order_columns: Option<OrderColumns>,
+    ) -> Result<Option<QueryRows>> {
         let query = match kind {
             QueryKind::Items => &self.items,
             QueryKind::Users => &self.users,
             QueryKind::Events => &self.events,
         };
         let Some(query) = query else { return Ok(None) };
-        let request = QueryRequest { query, since_ms, time_zone: self.time_zone.as_ref(), timeout: self.timeout };
+        let time_zone = self.time_zone.as_ref();
+        let request = QueryRequest { query, since_ms, time_zone, order_columns, timeout: self.timeout };
         let reading = match self.address.engine {
             DatabaseEngine::Postgres => postgres::read(&self.address, &request).boxed_local(),
             DatabaseEngine::Mysql => mysql::read(&self.address, &request).boxed_local(),

@@ -12,8 +12,8 @@ pub(crate) struct RowSpool {
     table: TemporaryFileWriter,
     header: Vec<u8>,
     row_count: u64,
-    /// Whether a column holds times without a zone.
-    pub(crate) has_local_times: bool,
+    /// See [`QueryRows::local_time_columns`].
+    pub(crate) local_time_columns: Vec<String>,
 }
 
 impl RowSpool {
@@ -36,7 +36,7 @@ impl RowSpool {
         header.push(b'\n');
         let mut table = TemporaryFileWriter::create()?;
         table.append(&header)?;
-        Ok(RowSpool { table, header, row_count: 0, has_local_times: false })
+        Ok(RowSpool { table, header, row_count: 0, local_time_columns: Vec::new() })
     }
 
     /// Adds one row of CSV, which ends with a line break.
@@ -54,7 +54,7 @@ impl RowSpool {
             table: self.table.finish(now_ms)?.to_input(name)?,
             header: header.finish(now_ms)?.to_input(name)?,
             row_count: self.row_count,
-            has_local_times: self.has_local_times,
+            local_time_columns: self.local_time_columns,
         })
     }
 }

@@ -9,12 +9,13 @@ use crate::page_stream::next_page;
 use docent_api::uploads::OrderQuestion;
 use docent_client::{ClusterClient, GrpcClient};
 use docent_ingest::orders::InferredAmounts;
-use docent_proto::convert::order::UNKNOWN_TIME;
+use docent_proto::convert::order::{LOCAL_TIME, UNKNOWN_TIME};
 use docent_proto::v1;
 use docent_types::connector_mark::{ConnectorMark, MAX_REMOVED_LINES};
 use docent_types::legacy::reserved_keys::{REVISION_KEY, line_time_ms};
-use docent_types::order::Extent;
+use docent_types::order::{Extent, OrderTime};
 use docent_types::{DAY_MS, ErrorKind};
+use jiff::tz::TimeZone;
 use parking_lot::Mutex;
 use std::collections::HashSet;
 
@@ -30,6 +31,8 @@ pub struct LineTracker {
     connector_id: u64,
     /// How much of its orders the poll has.
     pub(crate) extent: Extent,
+    /// The zone in which the cluster will store local times.
+    pub time_zone: Option<TimeZone>,
     returned: Mutex<ReturnedLines>,
 }
 
@@ -51,6 +54,7 @@ impl LineTracker {
         LineTracker {
             connector_id,
             extent,
+            time_zone: None,
             returned: Mutex::new(ReturnedLines { inferred_amounts, ..ReturnedLines::default() }),
         }
     }
@@ -67,7 +71,10 @@ impl LineTracker {
 
     /// Records that the source has returned this order, and adds the connector's marks to it.
     pub(crate) fn mark_order(&self, order: &mut v1::Order) {
-        let time_ms = order.time_ms.filter(|_| order.time_kind != UNKNOWN_TIME).unwrap_or(0);
+        let mut time_ms = order.time_ms.filter(|_| order.time_kind != UNKNOWN_TIME).unwrap_or(0);
+        if let Some(zone) = self.time_zone.as_ref().filter(|_| order.time_kind == LOCAL_TIME) {
+            time_ms = OrderTime::Local { wall_ms: time_ms, offset_minutes: 0 }.in_zone(zone).timestamp_ms();
+        }
         let mut returned = self.returned.lock();
         returned.newest_ms = returned.newest_ms.max(Some(time_ms));
         order.connector_id = self.connector_id;

@@ -13,6 +13,7 @@ use clap::Parser;
 use docent_api::uploads::UploadFormat;
 use docent_ingest::csv::CsvDialect;
 use docent_ingest::detection::{ReadingPlan, TableSample};
+use docent_ingest::file::InputFile;
 use docent_ingest::orders::OrderRowSource;
 
 /// What happens to the stored items that the query does not return.
@@ -32,6 +33,43 @@ impl MissingItems {
             (true, true) => MissingItems::HideConfirmed,
         }
     }
+}
+
+/// The columns by which a query can select and sort whole orders.
+pub struct OrderColumns {
+    /// What all rows of an order have in common. There is at least one column.
+    pub key: Vec<String>,
+    /// They put several states of a line into their sequence.
+    pub times: Vec<String>,
+}
+
+/// Returns `None` unless the rows of a query of events are order lines.
+///
+/// # Errors
+/// The rows cannot be read.
+pub fn find_order_columns(rows: &QueryRows, flags: &DatabaseFlags) -> Result<Option<OrderColumns>> {
+    if !plan_events(&rows.table, flags)?.has_orders() {
+        return Ok(None);
+    }
+    let plan = plan_events(&rows.header, flags)?;
+    let columns_of = |fields: &[&str]| {
+        let mapped = plan.map.iter().filter(|(field, _)| fields.contains(&field.as_str()));
+        Vec::from_iter(mapped.map(|(_, column)| column.clone()))
+    };
+    let mut key = columns_of(&["order_id"]);
+    if key.is_empty() {
+        key = columns_of(&["user_id", "timestamp"]);
+    }
+    let times = columns_of(&["timestamp", "updated_at"]);
+    Ok((!key.is_empty()).then_some(OrderColumns { key, times }))
+}
+
+fn dialect(flags: &DatabaseFlags) -> CsvDialect {
+    CsvDialect { delimiter: ",".to_owned(), context_columns: flags.context.clone(), ..CsvDialect::default() }
+}
+
+fn plan_events(table: &InputFile, flags: &DatabaseFlags) -> Result<ReadingPlan> {
+    Ok(TableSample::read(table, &dialect(flags), UploadFormat::Csv)?.plan_events(&event_defaults("")))
 }
 
 /// Imports the items, the users and then the events, because orders need the catalog to find their items.
@@ -79,10 +117,7 @@ async fn import_events(
     options: PipelineOptions,
     report: &mut ImportReport,
 ) -> Result<()> {
-    let dialect =
-        CsvDialect { delimiter: ",".to_owned(), context_columns: flags.context.clone(), ..CsvDialect::default() };
-    let defaults = event_defaults("");
-    let by_values = TableSample::read(&rows.table, &dialect, UploadFormat::Csv)?.plan_events(&defaults);
+    let by_values = plan_events(&rows.table, flags)?;
     if !by_values.has_orders() {
         let mut arguments = vec!["csv"];
         for column in &flags.context {
@@ -95,7 +130,7 @@ async fn import_events(
 
     // A poll may hold only guests or only cancellations, and must still be read like every other. The columns of orders
     // are therefore chosen by their names alone.
-    let by_names = TableSample::read(&rows.header, &dialect, UploadFormat::Csv)?.plan_events(&defaults);
+    let by_names = plan_events(&rows.header, flags)?;
     let only_by_name = find_extra_field(&by_names, &by_values).filter(|(field, _)| field != "status");
     if let Some((field, column)) = find_extra_field(&by_values, &by_names).or(only_by_name) {
         return Err(CliError::usage(format!("the column {column} of --events-query may be the orders' {field}"))
@@ -107,8 +142,13 @@ async fn import_events(
     plan.numeric_columns = by_values.numeric_columns;
     let input = plan.input(rows.table);
     report.add_plan_notes(plan.notes.iter().map(|note| format!("{}: {note}", input.name())).collect());
-    let dialect = plan.dialect(&dialect);
-    let open = |settings: &_| OrderRowSource::open(input, &dialect, UploadFormat::Csv, &plan, defaults, settings);
+    let dialect = plan.dialect(&dialect(flags));
+    let open = |settings: &_| {
+        let mut source = OrderRowSource::open(input, &dialect, UploadFormat::Csv, &plan, event_defaults(""), settings)?;
+        source.has_converted_times =
+            plan.map.iter().any(|(field, column)| field == "timestamp" && rows.local_time_columns.contains(column));
+        Ok(source)
+    };
     orders::import(open, target, options, report).await
 }
 

@@ -36,6 +36,8 @@ pub(super) struct ClosedBatch<T> {
     pub(super) batch: Batch<T>,
     /// The offsets to commit once this batch and all before it are stored.
     pub(super) next_offsets: PartitionOffsets,
+    /// The offsets after its records. They are ahead of `next_offsets` where an order is held back.
+    pub(super) position: PartitionOffsets,
 }
 
 /// The destinations of batches.
@@ -85,15 +87,22 @@ impl<S> BatchDelivery<'_, S> {
                 }
                 Some(delivered) = in_flight.next() => {
                     keys_in_flight.pop_front();
-                    release(&delivered?);
+                    let (next_offsets, position) = delivered?;
+                    release(&next_offsets);
+                    self.report.held_orders.record_delivery(&position);
                 }
                 else => return Ok(()),
             }
         }
     }
 
-    /// Returns a batch's offsets once each of its records is stored, knowingly left out, or a durable dead letter.
-    async fn deliver<T: ImportRecord + Sync>(&self, closed: ClosedBatch<T>, node: usize) -> Result<PartitionOffsets>
+    /// Returns a batch's next offsets and its position once each of its records is stored, knowingly left out, or a
+    /// durable dead letter.
+    async fn deliver<T: ImportRecord + Sync>(
+        &self,
+        closed: ClosedBatch<T>,
+        node: usize,
+    ) -> Result<(PartitionOffsets, PartitionOffsets)>
     where
         S: BatchSender<T>,
     {
@@ -116,7 +125,7 @@ impl<S> BatchDelivery<'_, S> {
         self.dead_letters.write(&letters).await;
         self.report.record_dead_letters(&letters, self.dead_letters);
         self.report.record_batch(record_count, tombstone_count);
-        Ok(closed.next_offsets)
+        Ok((closed.next_offsets, closed.position))
     }
 }
 
@@ -158,9 +167,8 @@ mod tests {
     use crate::offsets::PartitionId;
     use docent_ingest::events::EventDefaults;
     use docent_ingest::row::RejectReason;
-    use docent_ingest::stream::{EventStreamReader, StreamFormat};
+    use docent_ingest::stream::{EventOrOrder, EventOrOrderReader, StreamFormat};
     use docent_ingest::time::TimestampParser;
-    use docent_proto::v1::Event;
     use docent_types::ErrorKind;
     use parking_lot::Mutex;
     use rdkafka::Timestamp;
@@ -172,10 +180,15 @@ mod tests {
         log: &'a Mutex<Vec<String>>,
     }
 
-    impl BatchSender<Event> for ScriptedCluster<'_> {
-        fn send_batch<'a>(&'a self, _: SendAttempt, batch: &'a [Event]) -> BoxFuture<'a, Result<BatchResult, Error>> {
+    impl BatchSender<EventOrOrder> for ScriptedCluster<'_> {
+        fn send_batch<'a>(
+            &'a self,
+            _: SendAttempt,
+            batch: &'a [EventOrOrder],
+        ) -> BoxFuture<'a, Result<BatchResult, Error>> {
             async move {
-                let item = batch[0].item_id.as_str();
+                let EventOrOrder::Event(event) = &batch[0] else { panic!("expected an event") };
+                let item = event.item_id.as_str();
                 match item {
                     "slow" => tokio::time::sleep(Duration::from_secs(60)).await,
                     "down" => return Err(Error::new(ErrorKind::Unavailable, "users/0 has no leader")),
@@ -190,7 +203,7 @@ mod tests {
         }
     }
 
-    fn closed_batch(offset: i64, event_id: &str, item_id: &str) -> ClosedBatch<Event> {
+    fn closed_batch(offset: i64, event_id: &str, item_id: &str) -> ClosedBatch<EventOrOrder> {
         let defaults = EventDefaults {
             event_type: String::new(),
             timestamp_ms: None,
@@ -198,7 +211,7 @@ mod tests {
             now_ms: 0,
             unrated: None,
         };
-        let mut reader = EventStreamReader::new(StreamFormat {
+        let mut reader = EventOrOrderReader::new(StreamFormat {
             map: Vec::new(),
             event_format: Default::default(),
             encoding: None,
@@ -209,7 +222,8 @@ mod tests {
         let record = OwnedMessage::new(Some(value.into()), None, "t".into(), Timestamp::CreateTime(1), 0, offset, None);
         let mut batch = Batch::new(10);
         batch.add(&record, &mut reader, 1);
-        ClosedBatch { batch, next_offsets: [(PartitionId { topic: "t".into(), partition: 0 }, offset + 1)].into() }
+        let position = PartitionOffsets::from([(PartitionId { topic: "t".into(), partition: 0 }, offset + 1)]);
+        ClosedBatch { batch, next_offsets: position.clone(), position }
     }
 
     /// Delivers a batch for each event id and item, with dead letters going to `file`. Gives up after an hour of the

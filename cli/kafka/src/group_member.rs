@@ -18,10 +18,11 @@ use docent_ingest::row::ImportRecord;
 use docent_ingest::stream::StreamReader;
 use docent_runtime::{Clock, Supervisor, SystemClock};
 use docent_types::schema::Schema;
+use docent_types::schema::orders::OrderSettings;
 use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::BorrowedMessage;
-use rdkafka::{Message, TopicPartitionList};
+use rdkafka::{Message, Offset, TopicPartitionList};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -39,6 +40,8 @@ const PAUSE_DELAY: Duration = Duration::from_secs(2);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum time between two explicit commits.
 const REWIND_COMMIT_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest wait for a partition to move back to its held orders.
+const SEEK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One member of the consumer group. Dropping it commits the released offsets and leaves the group.
 pub(super) struct GroupMember {
@@ -108,6 +111,7 @@ impl GroupMember {
             // This also commits the released offsets.
             self.consumer.unassign().map_err(kafka_failed)?;
             self.report.record_revocation();
+            self.report.held_orders.clear();
         }
         Ok(())
     }
@@ -200,6 +204,8 @@ impl GroupMember {
         let mut batch = Batch::new(self.options.batch_size);
         let mut batch_due = Instant::now() + BATCH_INTERVAL;
         let mut sent_offsets = PartitionOffsets::new();
+        let mut order_settings = OrderSettings::default();
+        let held_orders = &self.report.held_orders;
         let mut is_paused = false;
         let mut rewind_commit_due = Instant::now();
         let end = loop {
@@ -218,9 +224,12 @@ impl GroupMember {
                 if batch.record_count() == 0 {
                     let schema = self.schema.borrow();
                     reader.set_attribute_schema(schema.attributes.clone());
-                    reader.set_order_settings(schema.orders.clone().unwrap_or_default());
+                    order_settings = schema.orders.clone().unwrap_or_default();
+                    reader.set_order_settings(order_settings.clone());
                 }
                 batch.add(&record, reader, clock.now_ms());
+                let is_held = reader.take_held_order();
+                held_orders.record_read(record.topic(), record.partition(), record.offset(), is_held, &order_settings);
             }
             if let Some(end) = self.assignment_end(batch_tx.is_closed()) {
                 break end;
@@ -249,25 +258,43 @@ impl GroupMember {
             // The position also moves past the markers of transactions, so a batch without records may have new
             // offsets.
             let position = self.consumer.position().and_then(|position| to_partition_offsets(&position));
-            let mut next_offsets = position.map_err(kafka_failed)?;
-            rewinds.correct_position(&mut next_offsets);
-            if batch.record_count() > 0 || next_offsets != sent_offsets {
-                sent_offsets.clone_from(&next_offsets);
+            let mut position = position.map_err(kafka_failed)?;
+            rewinds.correct_position(&mut position);
+            if batch.record_count() > 0 || position != sent_offsets {
+                sent_offsets.clone_from(&position);
                 batch.leave_out_personal_data(reader);
                 let batch = std::mem::replace(&mut batch, Batch::new(self.options.batch_size));
-                permit.send(ClosedBatch { batch, next_offsets });
+                permit.send(ClosedBatch { batch, next_offsets: held_orders.limit(&position), position });
             }
             batch_due = Instant::now() + BATCH_INTERVAL;
             if is_paused {
                 self.consumer.resume(partitions).map_err(kafka_failed)?;
                 is_paused = false;
             }
+            // No batch is open here, so the next record is read with the new answers.
+            self.rewind_answered_orders();
         };
         // librdkafka would keep a partition paused if it is assigned again.
         if is_paused {
             self.consumer.resume(partitions).map_err(kafka_failed)?;
         }
         Ok(end)
+    }
+
+    /// Moves the partitions back to their held orders if the schema has other answers now.
+    fn rewind_answered_orders(&self) {
+        if self.report.held_orders.is_empty() {
+            return;
+        }
+        let settings = self.schema.borrow().orders.clone().unwrap_or_default();
+        self.report.held_orders.rewind_answered(&settings, |id, offset| {
+            let result = self.consumer.seek(&id.topic, id.partition, Offset::Offset(offset), SEEK_TIMEOUT);
+            if let Err(error) = &result {
+                let message = format!("cannot go back to the orders that were held back: {error}; trying again");
+                self.report.record_problem(ProblemSource::Kafka, "seek", &message);
+            }
+            result.is_ok()
+        });
     }
 
     /// Waits until the channel has room for a batch, but no longer than [`PAUSE_DELAY`].

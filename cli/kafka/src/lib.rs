@@ -12,6 +12,7 @@
 //! | `group_start` | choosing the group, and where it starts without offsets |
 //! | `group_member` | polling the assigned partitions, and handing them back |
 //! | `rewinds` | the offsets that have moved back, and need an explicit commit |
+//! | `held_orders` | the orders that wait for the meaning of their status |
 //! | `batch` | the records that are stored and committed together |
 //! | `delivery` | sending batches to the cluster, and releasing their offsets in order |
 //! | `dead_letters` | the topic or file for bad records |
@@ -28,6 +29,7 @@ mod dry_run;
 mod group_member;
 mod group_names;
 mod group_start;
+mod held_orders;
 mod monitor;
 mod offsets;
 mod report;
@@ -75,6 +77,8 @@ const CLUSTER_RETRY_DELAY: Duration = Duration::from_secs(1);
 const SCHEMA_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which the group's condition is checked for the cluster's status.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
+/// What the status says while orders are held back. Unlike the log, it quotes no record.
+const HELD_ORDERS_REASON: &str = "it holds back orders with an unknown status; its log names the status";
 
 /// Runs `docent connect kafka`. The future is boxed, so that it is compiled here and not in the binary.
 pub fn run<'a>(flags: &'a GlobalFlags, args: &'a KafkaArgs) -> CommandFuture<'a> {
@@ -166,7 +170,7 @@ where
     let mut consuming = spawn_blocking(move || member.run(reader));
     let mut monitoring = spawn_blocking(move || monitor.run());
 
-    let result = tokio::select! {
+    let mut result = tokio::select! {
         consumed = &mut consuming => {
             supervisor.shutdown(SHUTDOWN_TIMEOUT).await;
             consumed.map_err(thread_failed).flatten()
@@ -181,6 +185,10 @@ where
             stop(&supervisor, consuming, &mut signals).await.and(stopped_by_signal(args, signal))
         }
     };
+    if args.until_end && result.is_ok() && !report.held_orders.is_empty() {
+        result = Err(CliError::usage("some orders were held back, because their status may or may not be a sale")
+            .with_hint("give its meaning under [order_statuses] in the schema, and run the same command again"));
+    }
     if args.until_end && result.is_ok() {
         report_run(&cluster, &config.group, predecessor).await;
     }
@@ -256,7 +264,9 @@ async fn report_health(
 ) -> Infallible {
     let mut health = ConnectorHealthReporter::new(connector_name(group), HEALTH_INTERVAL);
     loop {
-        health.record_attempt(cluster, !report.is_stalled()).await;
+        let has_held_orders = !report.held_orders.is_empty();
+        health.set_reason(if has_held_orders { HELD_ORDERS_REASON } else { "" });
+        health.record_attempt(cluster, !report.is_stalled() && !has_held_orders).await;
         // A copy that has not been upgraded yet reports the predecessor again.
         if let Some(predecessor) = predecessor
             && let Ok(placement) = fetch_placement(cluster).await

@@ -110,7 +110,9 @@ impl LagMonitor {
         if bounds.beyond_end.iter().any(|(id, offset)| committed.get(id) == Some(offset)) {
             return Ok(false);
         }
-        Ok(target.iter().all(|(id, target)| bounds.next_offset(id, committed.get(id).copied()) >= *target))
+        // Held orders keep their partition's commit back, and waiting for the answer could take days.
+        let reached = |id| self.report.held_orders.passed_offset(id).or(committed.get(id).copied());
+        Ok(target.iter().all(|(id, target)| bounds.next_offset(id, reached(id)) >= *target))
     }
 
     fn report_failure(&self, error: &KafkaError) {

@@ -3,6 +3,7 @@
 //! The log names a bad record by its offset and its field. It never quotes the reason, which may hold a user's data.
 
 use super::dead_letters::{DeadLetter, DeadLetterSink};
+use super::held_orders::HeldOrders;
 use super::offsets::PartitionId;
 use docent_api::imports::ImportCounts;
 use docent_commands::output::{self, OutputFormat, format_count, pluralize};
@@ -61,6 +62,7 @@ impl ProblemSource {
 pub(super) struct ConnectorReport {
     warnings: ImportWarnings,
     state: Mutex<ReportState>,
+    pub(super) held_orders: HeldOrders,
 }
 
 #[derive(Default)]
@@ -118,7 +120,7 @@ impl ConnectorReport {
     /// Creates a report that includes the reader's `warnings`.
     pub(super) fn new(warnings: ImportWarnings) -> ConnectorReport {
         register_metrics();
-        ConnectorReport { warnings, state: Mutex::default() }
+        ConnectorReport { warnings, state: Mutex::default(), held_orders: HeldOrders::default() }
     }
 
     /// Counts a failure that will be retried, and logs it unless one of the same `kind` was logged recently. There must

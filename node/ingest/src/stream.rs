@@ -78,6 +78,11 @@ pub trait StreamReader: Send + Sync + 'static {
     /// Sets what the shop has said about its orders.
     fn set_order_settings(&mut self, _settings: OrderSettings) {}
 
+    /// Returns true if, since the last call, a message gave no record because these settings do not explain it yet.
+    fn take_held_order(&mut self) -> bool {
+        false
+    }
+
     /// Makes a reader of items keep the spellings that the collection has.
     fn set_collection(&mut self, _collection: CollectionAttributes) {}
 
@@ -89,25 +94,49 @@ pub trait StreamReader: Send + Sync + 'static {
     fn warnings(&self) -> ImportWarnings;
 }
 
-/// Reads events from messages.
-pub struct EventStreamReader {
+/// What a message of a topic of events holds.
+#[derive(Clone, Debug, PartialEq)]
+pub enum EventOrOrder {
+    Event(Event),
+    /// The line that has changed, as a partial order.
+    Order(Order),
+}
+
+impl ImportRecord for EventOrOrder {
+    fn size_bytes(&self) -> usize {
+        match self {
+            EventOrOrder::Event(event) => event.size_bytes(),
+            EventOrOrder::Order(order) => order.size_bytes(),
+        }
+    }
+
+    fn personal_fields(&mut self) -> Option<PersonalFields<'_>> {
+        match self {
+            EventOrOrder::Event(event) => event.personal_fields(),
+            EventOrOrder::Order(order) => order.personal_fields(),
+        }
+    }
+}
+
+/// Reads the messages that hold order lines as orders, and all others as events.
+pub struct EventOrOrderReader {
     format: StreamFormat,
     mapper: ObjectMapper,
     personal_data: PersonalDataFilter,
+    orders: OrderMessageReader,
+    settings: OrderSettings,
 }
 
-impl EventStreamReader {
+impl EventOrOrderReader {
     /// # Errors
     /// The format's `map` names a field that events, or else order lines, do not have.
-    pub fn new(format: StreamFormat) -> Result<EventStreamReader> {
-        if format.event_format == EventFormat::Auto && maps_orders(&format.map) {
-            columns::check_map(&format.map, &ORDER_FIELDS)?;
-        } else {
-            columns::check_map(&format.map, &columns::EVENT_FIELDS)?;
-        }
+    pub fn new(format: StreamFormat) -> Result<EventOrOrderReader> {
+        let has_orders = format.event_format == EventFormat::Auto && maps_orders(&format.map);
+        columns::check_map(&format.map, if has_orders { &ORDER_FIELDS } else { &columns::EVENT_FIELDS })?;
         let mapper = format.mapper();
         let personal_data = PersonalDataFilter::new(AttributeTypes::new(), mapper.warnings.clone());
-        Ok(EventStreamReader { personal_data, mapper, format })
+        let orders = OrderMessageReader::new(mapper.clone());
+        Ok(EventOrOrderReader { format, mapper, personal_data, orders, settings: OrderSettings::default() })
     }
 
     fn read_object(&self, object: JsonObject, message: &StreamMessage<'_>) -> Vec<Result<Event, RejectReason>> {
@@ -138,77 +167,7 @@ impl EventStreamReader {
         let Some(timestamp_ms) = event.timestamp_ms.or(defaults.timestamp_ms).or(message.timestamp_ms) else {
             return Err(RejectReason::for_field("timestamp", "neither the event nor its record has a timestamp"));
         };
-        defaults.complete_event(event, is_rating, timestamp_ms, warnings)
-    }
-}
-
-impl StreamReader for EventStreamReader {
-    type Record = Event;
-
-    fn read(&mut self, message: &StreamMessage<'_>, now_ms: i64) -> Vec<Result<Event, RejectReason>> {
-        self.format.defaults.now_ms = now_ms;
-        match self.format.parse(message.value) {
-            Ok(object) => self.read_object(object, message),
-            Err(reason) => vec![Err(reason)],
-        }
-    }
-
-    /// A later event with the same id replaces the value of an earlier one.
-    fn ordering_key(event: &Event) -> &str {
-        &event.event_id
-    }
-
-    fn set_attribute_schema(&mut self, attributes: AttributeSchema) {
-        self.personal_data.declared = attributes.users;
-    }
-
-    fn personal_data_filter(&mut self) -> &mut PersonalDataFilter {
-        &mut self.personal_data
-    }
-
-    fn warnings(&self) -> ImportWarnings {
-        self.mapper.warnings.clone()
-    }
-}
-
-/// What a message of a topic of events holds.
-#[derive(Clone, Debug, PartialEq)]
-pub enum EventOrOrder {
-    Event(Event),
-    /// The line that has changed, as a partial order.
-    Order(Order),
-}
-
-impl ImportRecord for EventOrOrder {
-    fn size_bytes(&self) -> usize {
-        match self {
-            EventOrOrder::Event(event) => event.size_bytes(),
-            EventOrOrder::Order(order) => order.size_bytes(),
-        }
-    }
-
-    fn personal_fields(&mut self) -> Option<PersonalFields<'_>> {
-        match self {
-            EventOrOrder::Event(event) => event.personal_fields(),
-            EventOrOrder::Order(order) => order.personal_fields(),
-        }
-    }
-}
-
-/// Reads the messages that hold order lines as orders, and all others as events.
-pub struct EventOrOrderReader {
-    events: EventStreamReader,
-    orders: OrderMessageReader,
-    settings: OrderSettings,
-}
-
-impl EventOrOrderReader {
-    /// # Errors
-    /// The same as [`EventStreamReader::new`].
-    pub fn new(format: StreamFormat) -> Result<EventOrOrderReader> {
-        let events = EventStreamReader::new(format)?;
-        let orders = OrderMessageReader::new(events.mapper.clone());
-        Ok(EventOrOrderReader { events, orders, settings: OrderSettings::default() })
+        defaults.complete_event(&mut event, is_rating, timestamp_ms, warnings).map(|()| event)
     }
 }
 
@@ -216,7 +175,7 @@ impl StreamReader for EventOrOrderReader {
     type Record = EventOrOrder;
 
     fn read(&mut self, message: &StreamMessage<'_>, now_ms: i64) -> Vec<Result<EventOrOrder, RejectReason>> {
-        let format = &mut self.events.format;
+        let format = &mut self.format;
         format.defaults.now_ms = now_ms;
         let object = match format.parse(message.value) {
             Ok(object) => object,
@@ -232,30 +191,35 @@ impl StreamReader for EventOrOrderReader {
                 Err(error) => return vec![Err(RejectReason::for_line(error.to_string()))],
             }
         }
-        self.events.read_object(object, message).into_iter().map(|event| event.map(EventOrOrder::Event)).collect()
+        self.read_object(object, message).into_iter().map(|event| event.map(EventOrOrder::Event)).collect()
     }
 
+    /// A later event with the same id replaces the value of an earlier one.
     fn ordering_key(record: &EventOrOrder) -> &str {
         match record {
-            EventOrOrder::Event(event) => EventStreamReader::ordering_key(event),
+            EventOrOrder::Event(event) => &event.event_id,
             EventOrOrder::Order(order) => order.ordering_key().unwrap_or_default(),
         }
     }
 
     fn set_attribute_schema(&mut self, attributes: AttributeSchema) {
-        self.events.set_attribute_schema(attributes);
+        self.personal_data.declared = attributes.users;
     }
 
     fn set_order_settings(&mut self, settings: OrderSettings) {
         self.settings = settings;
     }
 
+    fn take_held_order(&mut self) -> bool {
+        std::mem::take(&mut self.orders.has_held_order)
+    }
+
     fn personal_data_filter(&mut self) -> &mut PersonalDataFilter {
-        self.events.personal_data_filter()
+        &mut self.personal_data
     }
 
     fn warnings(&self) -> ImportWarnings {
-        self.events.warnings()
+        self.mapper.warnings.clone()
     }
 }
 
@@ -322,13 +286,14 @@ impl<T: ReadableEntity> EntityStreamReader<T> {
             row = payload;
         }
         row.insert(DELETED_KEY.to_owned(), "true".into());
-        let update = T::build(mapper.read_values::<T>(row)?, &mut self.builder)?;
+        let update = T::build(mapper.read_values::<T>(row, None)?, &mut self.builder)?;
         self.builder.check(update)
     }
 
     fn read_update(&mut self, value: &[u8]) -> Result<EntityUpdate<T>, RejectReason> {
-        let update = T::build(self.mapper.read_values::<T>(self.format.parse(value)?)?, &mut self.builder)?;
-        let update = self.builder.check(update)?;
+        let values = self.mapper.read_values::<T>(self.format.parse(value)?, Some(self.builder.collection()))?;
+        let update = T::build(values, &mut self.builder)?;
+        let mut update = self.builder.check(update)?;
 
         // A converter that had learned from earlier messages would read this one differently after a restart.
         let mut converter = AttributeConverter::with_formats(
@@ -337,7 +302,7 @@ impl<T: ReadableEntity> EntityStreamReader<T> {
             self.mapper.timestamp_parser.clone(),
             self.mapper.warnings.clone(),
         );
-        converter.convert_and_check(update)
+        converter.convert_and_check(&mut update).map(|()| update)
     }
 }
 
@@ -449,7 +414,13 @@ mod tests {
     }
 
     fn read_event(message: StreamMessage<'_>) -> Result<Event, RejectReason> {
-        EventStreamReader::new(format(&[])).unwrap().read(&message, 1_700_000_000_000).remove(0)
+        let record = EventOrOrderReader::new(format(&[])).unwrap().read(&message, 1_700_000_000_000).remove(0)?;
+        Ok(into_event(record))
+    }
+
+    fn into_event(record: EventOrOrder) -> Event {
+        let EventOrOrder::Event(event) = record else { panic!("{record:?} is no event") };
+        event
     }
 
     #[test]
@@ -471,7 +442,7 @@ mod tests {
     fn a_changed_order_line_is_a_partial_order_whose_status_means_what_the_schema_says() {
         let mut reader = EventOrOrderReader::new(format(&[("order_id", "number")])).unwrap();
         let line = message(br#"{"number":"7","user_id":"u","sku":"a","quantity":2,"price":5,"status":"Zurueck"}"#);
-        assert!(reader.read(&line, 9_000)[0].is_err());
+        assert!(reader.read(&line, 9_000).is_empty() && reader.take_held_order());
         let statuses = [("Zurueck".to_owned(), docent_types::schema::orders::StatusMeaning::Returned)].into();
         reader.set_order_settings(OrderSettings { statuses, ..OrderSettings::default() });
         let Ok(EventOrOrder::Order(order)) = reader.read(&line, 9_000).remove(0) else { panic!("expected an order") };
@@ -481,10 +452,10 @@ mod tests {
 
     #[test]
     fn each_element_of_a_list_is_an_event_with_an_id_of_its_own() {
-        let mut reader = EventStreamReader::new(format(&[("item_id", "items.sku")])).unwrap();
+        let mut reader = EventOrOrderReader::new(format(&[("item_id", "items.sku")])).unwrap();
         let order = message(br#"{"user_id":"u","items":[{"sku":"a"},{"sku":"a"}]}"#);
         let [first, second] = <[_; 2]>::try_from(reader.read(&order, 1_700_000_000_000)).unwrap();
-        assert_ne!(first.unwrap().event_id, second.unwrap().event_id);
+        assert_ne!(into_event(first.unwrap()).event_id, into_event(second.unwrap()).event_id);
     }
 
     #[test]
@@ -520,7 +491,7 @@ mod tests {
 
     #[test]
     fn the_limit_on_future_timestamps_follows_the_clock() {
-        let mut reader = EventStreamReader::new(format(&[])).unwrap();
+        let mut reader = EventOrOrderReader::new(format(&[])).unwrap();
         let late = StreamMessage { timestamp_ms: Some(3_000_000_000_000), ..message(VIEW) };
         assert!(reader.read(&late, 2_000_000_000_000)[0].is_err());
         assert!(reader.read(&late, 3_000_000_000_000)[0].is_ok());

@@ -4,7 +4,7 @@ use super::fixture::{
     Connector, FIRST_EVENT_MS, MockKafka, TIMEOUT, connector_command, event_time_ms, logged_group, numbered_event,
     parse_lines, small_cluster, stored_events, stored_numbers,
 };
-use crate::support::must;
+use crate::support::{eventually, must};
 use docent_chaos::test_cluster::{TestCluster, docent_binary};
 use docent_chaos::{credentials, docs};
 use rdkafka::Message;
@@ -135,6 +135,43 @@ fn items_are_updated_in_order_lists_give_several_events_and_rejections_go_to_the
     assert_eq!(header(letter_at("41"), "docent.topic").unwrap(), "books");
     assert!(header(letter_at("41"), "docent.reason").unwrap().contains("stock"));
     assert_eq!(header(letter_at("42"), "docent.too_large").unwrap(), "true");
+}
+
+#[test]
+fn an_order_with_an_unknown_status_waits_for_the_answer_while_the_others_are_stored() {
+    let cluster = TestCluster::start(&small_cluster()).unwrap();
+    let kafka = MockKafka::start(1, &[("orders", 1)]);
+    for (number, status) in [(1, "paid"), (2, "ready"), (3, "ready"), (4, "paid"), (3, "cancelled")] {
+        let line = json!({"number": number, "line_id": number, "customer_id": "ada", "sku": "tea", "quantity": 1,
+            "price": number, "status": status, "created_at": "2026-03-01T20:15:00Z"});
+        kafka.send("orders", 0, line.to_string());
+    }
+    kafka.flush();
+    let revenue = || -> f64 {
+        let purchases = stored_events(&cluster).into_iter().filter(|event| event["type"] == "purchase");
+        purchases.map(|event| event["value"].as_f64().unwrap()).sum()
+    };
+    let command = || connector_command(&cluster, &kafka.address(), "orders --map order_id=number");
+
+    let exit = Connector::spawn(command().args(["--group=once", "--until-end"])).wait();
+    assert!(exit.code == Some(2) && exit.log.contains("held back"), "{}", exit.log);
+    assert!(exit.summary["warnings"].to_string().contains("ready"), "{}", exit.summary);
+    assert_eq!((revenue(), kafka.committed_count("once", "orders", 1)), (5.0, 1));
+
+    let connector = Connector::spawn(command().arg("--group=shop"));
+    eventually("the log names the status", || connector.log().contains("ready"));
+    eventually("the status names the problem", || {
+        let output = cluster.cli_command(&["status"]).unwrap().output().unwrap();
+        String::from_utf8_lossy(&output.stdout).contains("holds back")
+    });
+    let client = cluster.client(0);
+    let mut schema = must(client.get("/v1/schema"));
+    schema["order_statuses"] = json!({"ready": "sale"});
+    must(client.put("/v1/schema", &schema));
+    eventually("all records are committed", || kafka.committed_count("shop", "orders", 1) == 5);
+    assert_eq!(revenue(), 7.0);
+    let letters = std::fs::read_to_string(cluster.dir().join("docent-dead-letters.jsonl"));
+    assert_eq!(letters.unwrap_or_default(), "");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::{CatalogMatcher, OrderRowSource, ReadOrder};
 use crate::change_records::{self, is_change_record};
 use crate::csv::CsvDialect;
 use crate::detection::{ReadingPlan, TableSample};
-use crate::error::{IngestError, Result};
+use crate::error::Result;
 use crate::events::EventDefaults;
 use crate::file::InputFile;
 use crate::json::JsonObject;
@@ -23,18 +23,27 @@ pub(crate) struct OrderMessageReader {
     /// The latest row without its values, from which `plan` was made.
     shape: JsonObject,
     plan: ReadingPlan,
+    /// Set if a message was left out, because its status has no meaning yet.
+    pub(crate) has_held_order: bool,
 }
 
 impl OrderMessageReader {
     pub(crate) fn new(mapper: ObjectMapper) -> OrderMessageReader {
         let is_mapped = super::maps_orders(&mapper.map);
-        OrderMessageReader { mapper, is_mapped, shape: JsonObject::new(), plan: ReadingPlan::default() }
+        OrderMessageReader {
+            mapper,
+            is_mapped,
+            shape: JsonObject::new(),
+            plan: ReadingPlan::default(),
+            has_held_order: false,
+        }
     }
 
-    /// Returns the partial orders of a message, or `None` if it is no order line. `message_ms` is the time of an undated line.
+    /// Returns the partial orders of a message, or `None` if it is no order line. `message_ms` is the time of an
+    /// undated line.
     ///
     /// # Errors
-    /// The message lacks a key that is mapped or needed, or raises a question that `settings` do not answer.
+    /// The message lacks a key that is mapped or needed.
     pub(crate) fn read(
         &mut self,
         object: &JsonObject,
@@ -73,8 +82,12 @@ impl OrderMessageReader {
             assembler.assemble(rows, &CatalogMatcher::default()).into_iter().map(|row| row.record).collect();
         // One line cannot be compared with the totals of its order, so only its status is asked about.
         if let Some(status) = orders.iter().flatten().flat_map(ReadOrder::unknown_statuses).next() {
-            return Err(IngestError::invalid_options(format!("the status {status:?} may or may not be a sale"))
-                .with_hint("give its meaning under [order_statuses] in the schema"));
+            self.mapper.warnings.record(format!(
+                "the order is held back, because the status {status:?} may or may not be a sale; give its meaning \
+                 under [order_statuses] in the schema"
+            ));
+            self.has_held_order = true;
+            return Ok(Some(Vec::new()));
         }
         self.mapper.warnings.record_all(warnings.counts());
         Ok(Some(orders))

@@ -31,6 +31,51 @@ fn costly_requests_are_served_within_bounds_and_wrong_types_are_reported() {
     each_part_of_the_memory_budget_reports_its_limit_and_usage(&client);
 }
 
+#[test]
+fn items_that_together_exceed_a_message_between_nodes_are_imported_and_read() {
+    const ITEM_COUNT: usize = 1_000;
+    // One of the nodes has all items, and the other none.
+    let options = TestClusterOptions {
+        nodes: 2,
+        coordinators: 1,
+        replication: 1,
+        user_shards: 1,
+        item_shards: 1,
+        ..TestClusterOptions::default()
+    };
+    let cluster = TestCluster::start(&options).unwrap();
+    let client = cluster.client(0);
+    let mut schema = must(client.get("/v1/schema"));
+    schema["item_attributes"] = json!({ "embedding": "vector 3072" });
+    must(client.put("/v1/schema", &schema));
+
+    let vector = vec!["-0.012345678"; 3_072].join(",");
+    let mut catalog = String::from("item_id,title,embedding\n");
+    let mut orders = String::from("order_id,user_id,item_id,quantity,timestamp\n");
+    for at in 0..ITEM_COUNT {
+        catalog += &format!("i{at},Item {at},\"{vector}\"\n");
+        orders += &format!("o{at},u{at},i{at},1,2025-03-01T10:00:00Z\n");
+    }
+    assert!(catalog.len() > docent_types::limits::MAX_MESSAGE_BYTES);
+    for (name, text) in [("items.csv", catalog), ("orders.csv", orders)] {
+        let file = cluster.dir().join(name);
+        std::fs::write(&file, text).unwrap();
+        cluster.run_cli(&["import", file.to_str().unwrap()]).unwrap();
+    }
+
+    let query = json!({ "user_id": "new", "n": ITEM_COUNT, "deadline_ms": 20_000 });
+    for client in [client, cluster.client(1)] {
+        let list = || client.post("/v1/recommend", &query).unwrap().1;
+        eventually("all items are listed", || {
+            list()["items"].as_array().is_some_and(|items| items.len() == ITEM_COUNT)
+        });
+        for item in list()["items"].as_array().unwrap() {
+            assert_eq!(item["item"]["attributes"]["embedding"].as_array().map(Vec::len), Some(3_072));
+        }
+    }
+    cluster.run_cli(&["recommend", "new", "-n", "1000", "--timeout", "30"]).unwrap();
+}
+
 fn each_part_of_the_memory_budget_reports_its_limit_and_usage(client: &NodeClient) {
     let limits = client.memory_parts("docent_memory_limit_bytes").unwrap();
     assert_eq!([limits["requests"], limits["log"]].map(|bytes| bytes as u64), [32 << 20, 10_000_000]);

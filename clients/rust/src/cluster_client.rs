@@ -365,7 +365,8 @@ impl NodeConnection {
     fn client_for(&self, channel: Channel) -> GrpcClient {
         // Pages of exports can exceed tonic's default limit of 4 MiB.
         let grpc = Grpc::new(InterceptedService::new(channel, self.interceptor.clone()))
-            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            // A gateway's response may be this large, because it joins those of several nodes.
+            .max_decoding_message_size(2 * MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         DocentClient::with_transport(grpc)
     }

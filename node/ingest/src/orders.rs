@@ -31,7 +31,7 @@ mod tests;
 pub use amount_columns::InferredAmounts;
 pub use assembler::{OrderAssembler, ReadOrder};
 pub use check::OrderCheck;
-pub use matcher::{CatalogMatcher, TitleSource, is_described_by_catalog};
+pub use matcher::{CatalogMatcher, TitleSource, is_described_by_catalog, reduce_for_matching};
 pub use source::{OrderRow, OrderRowSource};
 pub(crate) use statuses::{is_reversal, mark_meaning, usual_meaning};
 pub(crate) use stream::OrderMessageReader;

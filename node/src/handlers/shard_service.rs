@@ -51,6 +51,7 @@ use docent_types::Slot;
 use docent_types::backup::{BackupRecords, RestoreId};
 use docent_types::command::{ItemCommand, ItemOutcome, UserCommand, UserOutcome};
 use docent_types::item::ItemState;
+use docent_types::limits::MAX_MESSAGE_BYTES;
 use docent_types::order::Order;
 use docent_types::{CollectionId, Error, ErrorKind, ItemId, LogPosition, Result, ShardId, UserId, codec};
 use futures::FutureExt;
@@ -59,6 +60,8 @@ use std::sync::Arc;
 
 /// The approximate stored size of one page of a user's events.
 const EVENTS_PAGE_BYTES: usize = 1 << 20;
+/// A response takes no further item at this size, which leaves room in the message for the one that exceeded it.
+const FULL_ITEMS_RESPONSE_BYTES: usize = MAX_MESSAGE_BYTES / 4 * 3;
 
 /// The number of items whose metadata may be read and encoded on the serving thread; see [`is_long_read`].
 const MAX_INLINE_READ_ITEMS: usize = 64;
@@ -644,12 +647,8 @@ impl ShardService {
     /// Reads one kind of data for the given items of each shard. Each shard succeeds or fails separately.
     fn read_items(&self, ItemReadRequest { kind, shards }: ItemReadRequest) -> Result<ShardResponse> {
         Ok(match kind {
-            ReadKind::Metadata => {
-                ShardResponse::Items(map_shards(shards, |shard, ids| self.read_item_states(shard, ids)))
-            }
-            ReadKind::StoreMetadata { store_code } => {
-                ShardResponse::Items(map_shards(shards, |shard, ids| self.read_items_in_store(shard, ids, &store_code)))
-            }
+            ReadKind::Metadata => self.read_metadata(shards, None),
+            ReadKind::StoreMetadata { store_code } => self.read_metadata(shards, Some(&store_code)),
             ReadKind::Payload { version, payload_kind } => {
                 let payload_kind: ItemPayloadKind = payload_kind.decode()?;
                 ShardResponse::Payloads(map_shards(shards, |shard, ids| {
@@ -709,22 +708,29 @@ impl ShardService {
         items.serving.index(version)
     }
 
-    fn read_items_in_store(&self, shard: ShardId, ids: &[ItemId], store_code: &str) -> Result<Vec<Option<ItemState>>> {
-        let mut states = self.read_item_states(shard, ids)?;
-        let (replica, items) = self.readable_item_replica(shard)?;
-        let view = replica.view()?;
-        for ItemState { item, .. } in states.iter_mut().flatten() {
-            let id = StoreRowId { item_id: item.item_id.clone(), store_code: store_code.to_owned() };
-            item.attributes.extend(items.machine.store_row(&*view, id)?.attributes);
-        }
-        Ok(states)
-    }
-
-    fn read_item_states(&self, shard: ShardId, ids: &[ItemId]) -> Result<Vec<Option<ItemState>>> {
-        let (replica, items) = self.readable_item_replica(shard)?;
-        replica.split.ensure_owns_slots()?;
-        self.staleness.check(&replica)?;
-        ids.iter().map(|id| read_item_state(&replica, &items, id)).collect()
+    /// Reads items, with the attributes of a store if one is given. Once the response is full, each shard's list ends
+    /// early, and the gateway asks again for the rest.
+    fn read_metadata(&self, shards: Vec<(ShardId, Vec<ItemId>)>, store_code: Option<&str>) -> ShardResponse {
+        let mut response_bytes = 0;
+        ShardResponse::Items(map_shards(shards, |shard, ids| {
+            let (replica, items) = self.readable_item_replica(shard)?;
+            replica.split.ensure_owns_slots()?;
+            self.staleness.check(&replica)?;
+            let mut states = Vec::with_capacity(ids.len());
+            for id in ids {
+                if response_bytes >= FULL_ITEMS_RESPONSE_BYTES {
+                    break;
+                }
+                let mut state = read_item_state(&replica, &items, id)?;
+                if let (Some(state), Some(store_code)) = (&mut state, store_code) {
+                    let row_id = StoreRowId { item_id: id.clone(), store_code: store_code.to_owned() };
+                    state.item.attributes.extend(items.machine.store_row(&*replica.view()?, row_id)?.attributes);
+                }
+                response_bytes += codec::encoded_len(&state);
+                states.push(state);
+            }
+            Ok(states)
+        }))
     }
 }
 
@@ -796,7 +802,7 @@ fn count_items<T>(shards: &[(ShardId, Result<Vec<T>>)]) -> usize {
 
 fn map_shards<T>(
     shards: Vec<(ShardId, Vec<ItemId>)>,
-    read: impl Fn(ShardId, &[ItemId]) -> Result<T>,
+    mut read: impl FnMut(ShardId, &[ItemId]) -> Result<T>,
 ) -> Vec<(ShardId, Result<T>)> {
     shards.into_iter().map(|(shard, ids)| (shard, read(shard, &ids))).collect()
 }

@@ -17,9 +17,9 @@ use docent_proto::internal::shard::{
 };
 use docent_runtime::Deadline;
 use docent_types::command::{ItemCommand, ItemOutcome};
-use docent_types::item::ItemState;
+use docent_types::item::{Item, ItemState};
 use docent_types::upgrade::Feature;
-use docent_types::{Error, ErrorKind, ItemId, LogPosition, NodeId, Result, ShardId};
+use docent_types::{Error, ErrorKind, ItemId, LogPosition, NodeId, Result, ShardId, codec};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -44,7 +44,8 @@ fn metadata_read(store_code: Option<&str>) -> ReadKind {
     }
 }
 
-/// The items of one shard in the order in which they were requested, with `None` for one that does not exist.
+/// The items of one shard in the order in which they were requested, with `None` for one that does not exist. The list
+/// ends early if the response is full.
 pub(crate) type ShardItemStates = Vec<Option<ItemState>>;
 
 /// Reads and writes the item shards.
@@ -313,35 +314,69 @@ pub(crate) fn extract_item_states(response: ShardResponse) -> Option<PerShardRes
 }
 
 /// Reads items from any replica. The result has no entry for an item whose shard did not respond.
+///
+/// # Errors
+/// `Invalid` if the items are too large for the gateway's memory; the error of a shard that has been split.
 pub fn read_item_states<'a>(
     gateway: &'a Gateway,
     item_ids: &'a BTreeSet<ItemId>,
     store_code: Option<&'a str>,
     deadline: Deadline,
 ) -> BoxFuture<'a, Result<BTreeMap<ItemId, Option<ItemState>>>> {
+    read_reduced_item_states(gateway, item_ids, store_code, |_| {}, deadline)
+}
+
+/// Like [`read_item_states`], but keeps only what `reduce` leaves of each item.
+pub fn read_reduced_item_states<'a>(
+    gateway: &'a Gateway,
+    item_ids: &'a BTreeSet<ItemId>,
+    store_code: Option<&'a str>,
+    reduce: fn(&mut Item),
+    deadline: Deadline,
+) -> BoxFuture<'a, Result<BTreeMap<ItemId, Option<ItemState>>>> {
     Box::pin(async move {
         let view = gateway.metadata_view()?;
-        let ids_by_shard = view.group_by_item_shard(item_ids.iter().cloned(), |item_id| item_id)?;
-        let request = ScatterRequest {
-            shards: ids_by_shard.keys().copied().collect(),
-            build_request: &|shards| {
-                let shards = shards.iter().map(|shard| (*shard, ids_by_shard.get(shard).cloned().unwrap_or_default()));
-                ShardRequest::ReadItems(ItemReadRequest { kind: metadata_read(store_code), shards: shards.collect() })
-            },
-            extract_results: extract_item_states,
-            is_preferred: &|_, _| true,
-        };
-        let results =
-            gateway.router().scatter_gather(&view, &request, gateway.id_generator().next_u64(), deadline).await;
-        if let Some(error) = results.retired_error() {
-            return Err(error.clone());
-        }
+        let mut ids_by_shard = view.group_by_item_shard(item_ids.iter().cloned(), |item_id| item_id)?;
+        let mut states = BTreeMap::new();
+        // Large items take several rounds, because a node returns only as many as fit into one message.
+        loop {
+            let request = ScatterRequest {
+                shards: ids_by_shard.keys().copied().collect(),
+                build_request: &|shards| {
+                    let ids_of = |shard: &ShardId| (*shard, ids_by_shard.get(shard).cloned().unwrap_or_default());
+                    let shards = shards.iter().map(ids_of).collect();
+                    ShardRequest::ReadItems(ItemReadRequest { kind: metadata_read(store_code), shards })
+                },
+                extract_results: extract_item_states,
+                is_preferred: &|_, _| true,
+            };
+            let results =
+                gateway.router().scatter_gather(&view, &request, gateway.id_generator().next_u64(), deadline).await;
+            if let Some(error) = results.retired_error() {
+                return Err(error.clone());
+            }
 
-        let states = results
-            .by_shard
-            .into_iter()
-            .flat_map(|(shard, result)| ids_by_shard.get(&shard).into_iter().flatten().cloned().zip(result.value))
-            .collect();
-        Ok(states)
+            let mut requested_ids = std::mem::take(&mut ids_by_shard);
+            for (shard, result) in results.by_shard {
+                let mut ids = requested_ids.remove(&shard).unwrap_or_default().into_iter();
+                for (mut state, item_id) in result.value.into_iter().zip(&mut ids) {
+                    if let Some(state) = &mut state {
+                        reduce(&mut state.item);
+                    }
+                    states.insert(item_id, state);
+                }
+                if ids.len() > 0 {
+                    ids_by_shard.insert(shard, ids.collect());
+                }
+            }
+            if ids_by_shard.is_empty() || deadline.has_passed() {
+                return Ok(states);
+            }
+            if codec::encoded_len(&states) > gateway.settings().memory_bytes_max {
+                let message = "the items are larger than this node's memory limit allows (gateway.memory_bytes_max); \
+                               ask for fewer items";
+                return Err(Error::invalid("n", message));
+            }
+        }
     })
 }

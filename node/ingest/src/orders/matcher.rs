@@ -390,6 +390,12 @@ impl ImportSource for TitleSource {
     }
 }
 
+/// Empties the long texts of an item, such as its vectors. No line of an order can name an item by one of them.
+pub fn reduce_for_matching(item: &mut Item) {
+    let long_values = item.attributes.values_mut().filter(|value| value.len() > docent_types::limits::MAX_TEXT_BYTES);
+    long_values.chain(&mut item.description).for_each(|text| *text = String::new());
+}
+
 fn is_titled_by_orders(item: &Item) -> bool {
     item.attributes.get(TITLE_SOURCE).is_some_and(|source| source == FROM_ORDERS)
 }

@@ -233,8 +233,12 @@ async fn prepare(
 }
 
 async fn read_catalog(cluster: &ClusterClient, matcher: &mut CatalogMatcher) -> Result<()> {
-    for stored in prepare(cluster, matcher.own_ids(), false).await?.items {
-        matcher.add_item(&ItemState::try_from(stored)?.item);
+    /// The response must fit into one message, also if the items have many attributes.
+    const IDS_PER_LOOKUP: usize = 1_000;
+    for item_ids in matcher.own_ids().chunks(IDS_PER_LOOKUP) {
+        for stored in prepare(cluster, item_ids.to_vec(), false).await?.items {
+            matcher.add_item(&ItemState::try_from(stored)?.item);
+        }
     }
     if !matcher.needs_whole_catalog() {
         return Ok(());

@@ -8,10 +8,10 @@ use crate::results::ResultsHandlers;
 use docent_api::operations::Operation;
 use docent_api::text::format_count;
 use docent_gateway::data::export::{ExportReadPoint, ShardExporter, unexpected_page_error};
-use docent_gateway::data::items::read_item_states;
+use docent_gateway::data::items::read_reduced_item_states;
 use docent_gateway::routing::batch;
 use docent_gateway::routing::splits::retry_after_splits;
-use docent_ingest::orders::{CatalogMatcher, OrderRow};
+use docent_ingest::orders::{CatalogMatcher, OrderRow, reduce_for_matching};
 use docent_proto::internal::shard::{ExportKind, ExportPage};
 use docent_proto::v1;
 use docent_runtime::Deadline;
@@ -55,7 +55,8 @@ impl<'a> ImportHandlers<'a> {
     async fn read_items(self, ids: &[String]) -> Result<Vec<ItemState>> {
         let ids: BTreeSet<ItemId> = ids.iter().filter_map(|id| ItemId::new(id.as_str()).ok()).collect();
         let deadline = self.gateway.write_deadline();
-        let states = retry_after_splits(|| read_item_states(self.gateway, &ids, None, deadline)).await?;
+        let read = || read_reduced_item_states(self.gateway, &ids, None, reduce_for_matching, deadline);
+        let states = retry_after_splits(read).await?;
         if states.len() < ids.len() {
             return Err(Error::new(ErrorKind::Unavailable, "an item shard did not respond"));
         }

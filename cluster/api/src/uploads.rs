@@ -114,9 +114,10 @@ pub enum FileContent {
 }
 
 /// The format of a file: `csv` with any delimiter, or `jsonl` with one JSON object on each line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UploadFormat {
+    #[default]
     Csv,
     Jsonl,
 }
@@ -142,7 +143,7 @@ pub enum UploadTimestampUnit {
 }
 
 /// How a file would be imported, judging by a sample of its first rows.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ImportPreview {
     /// Absent if the options do not give the kind and the columns do not reveal it.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -3,6 +3,7 @@
 use crate::row::ImportEntity;
 use docent_types::schema::AttributeTypes;
 use docent_types::schema::attribute::AttributeType;
+use itertools::Itertools;
 use std::collections::BTreeMap;
 
 /// The number of records that are sampled to infer attribute types.
@@ -37,23 +38,15 @@ pub fn describe_attribute_types<'a, T: ImportEntity>(
 
 /// Returns a note if most of the sampled items have no title or no category.
 pub fn describe_missing_content<'a, T: ImportEntity>(records: impl Iterator<Item = &'a T>) -> Option<String> {
-    let mut record_count = 0;
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for record in records {
-        record_count += 1;
-        for name in record.missing_content() {
-            *counts.entry(name).or_default() += 1;
-        }
-    }
-    counts.retain(|_, count| 2 * *count > record_count);
-    if counts.is_empty() {
-        return None;
-    }
-    let names: Vec<&str> = counts.into_keys().collect();
-    Some(format!(
-        "most of the first items have no {} in this file; unless the catalog has that already, map its column",
-        names.join(" and no ")
-    ))
+    let missing: Vec<_> = records.map(ImportEntity::missing_content).collect();
+    let mut counts = missing.iter().flatten().counts();
+    counts.retain(|_, count| 2 * *count > missing.len());
+    let names = counts.into_keys().sorted().join(" and no ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "most of the first items have no {names} in this file; unless the catalog has that already, map its column"
+        )
+    })
 }
 
 #[cfg(test)]

@@ -25,13 +25,13 @@ use crate::warnings::ImportWarnings;
 use docent_markup::to_text;
 use docent_proto::v1::Item;
 use docent_types::schema::attribute::TAG_SEPARATOR;
+use itertools::Itertools;
 use spelling::{AttributeNamer, NamedAttributes};
 use std::borrow::Cow;
-use std::collections::HashSet;
 
 /// Cleans the items of one source. The result for an item does not depend on the items before it.
 pub struct CatalogCleaner {
-    namer: AttributeNamer,
+    pub(crate) namer: AttributeNamer,
     category_splitter: Option<CategorySplitter>,
     warnings: ImportWarnings,
 }
@@ -64,10 +64,7 @@ impl CatalogCleaner {
         if update.store_code.is_none() {
             status::apply(&named, update, &self.warnings);
         }
-        limits::fit_content(&mut update.record, &self.warnings);
-        if origin != Origin::Table {
-            limits::fit_feed_item(&mut update.record, &self.warnings);
-        }
+        limits::fit(&mut update.record, origin != Origin::Table, &self.warnings);
         named.values
     }
 
@@ -101,9 +98,8 @@ fn clean_values(named: &mut NamedAttributes<'_>, has_title: bool) {
     if let Some(Some(tags)) = named.get(Meaning::Tags)
         && !tags.contains([TAG_SEPARATOR, '[', '{'])
     {
-        let mut seen = HashSet::new();
-        let tags = tags.split([',', ';']).map(str::trim).filter(|tag| !tag.is_empty() && seen.insert(*tag));
-        named.set(Meaning::Tags, Some(Vec::from_iter(tags).join("|")));
+        let tags = tags.split([',', ';']).map(str::trim).filter(|tag| !tag.is_empty()).unique().join("|");
+        named.set(Meaning::Tags, Some(tags));
     }
     if named.get(Meaning::Image).is_none()
         && let Some(images) = named.get(Meaning::Images)

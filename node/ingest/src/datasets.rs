@@ -79,13 +79,9 @@ impl DatasetDefinition {
         let mut missing = Vec::new();
         let mut matched: BTreeSet<&String> = BTreeSet::new();
         for DatasetFileSpec { name, read } in &self.files {
-            let mut file_names = Vec::new();
-            for file in &names {
-                // A file belongs to the first pattern that matches it.
-                if matches_pattern(name, file) && matched.insert(file) {
-                    file_names.push(file.clone());
-                }
-            }
+            // A file belongs to the first pattern that matches it.
+            let matching = names.iter().filter(|file| matches_pattern(name, file) && matched.insert(file));
+            let file_names: Vec<String> = matching.cloned().collect();
             if file_names.is_empty() {
                 missing.push(name.as_str());
             } else {

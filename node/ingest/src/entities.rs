@@ -122,20 +122,19 @@ pub struct EntitySource<T> {
 /// Opens a file of items, and chooses its columns by a sample of its rows.
 pub fn open_items(input: InputFile, format: UploadFormat, options: &EntityReadOptions) -> Result<EntitySource<Item>> {
     let plan = TableSample::read(&input, &options.dialect, format)?.plan_items();
-    EntitySource::open(plan.input(input), format, &plan.entity_options(options), &plan)
+    EntitySource::open(plan.input(input), format, options, &plan)
 }
 
 /// Opens a file of users, and chooses its columns by a sample of its rows.
 pub fn open_users(input: InputFile, format: UploadFormat, options: &EntityReadOptions) -> Result<EntitySource<User>> {
     let plan = TableSample::read(&input, &options.dialect, format)?.plan_users();
-    EntitySource::open(plan.input(input), format, &plan.entity_options(options), &plan)
+    EntitySource::open(plan.input(input), format, options, &plan)
 }
 
 /// Opens the items or users of Docent's own export, whose columns are known.
 pub fn open_export<T: ReadableEntity>(input: InputFile) -> Result<EntitySource<T>> {
-    let options = EntityReadOptions::default();
-    let builder = EntityBuilder::new(&options, &ReadingPlan::default(), ImportWarnings::default());
-    let reader = ObjectRows::<T>::new(ObjectReader::open(&input)?, builder.mapper(&options));
+    let builder = EntityBuilder::new(&EntityReadOptions::default(), &ReadingPlan::default(), ImportWarnings::default());
+    let reader = ObjectRows::<T>::new(ObjectReader::open(&input)?, builder.mapper(&[]));
     Ok(EntitySource::new(vec![input], Box::new(reader), builder, Vec::new()))
 }
 
@@ -157,7 +156,7 @@ impl<T: ReadableEntity> EntitySource<T> {
         options: &EntityReadOptions,
         plan: &ReadingPlan,
     ) -> Result<EntitySource<T>> {
-        let dialect = &options.dialect;
+        let dialect = &plan.dialect(&options.dialect);
         let mut builder = EntityBuilder::new(options, plan, ImportWarnings::default());
         let mut notes = Vec::new();
         let formats = ColumnFormats::new(&input, dialect, format);
@@ -173,7 +172,7 @@ impl<T: ReadableEntity> EntitySource<T> {
             columns::check_map(&dialect.map, T::FIELDS)?;
             let keys = formats.column_names();
             let top_level: Vec<_> = dialect.map.iter().filter(|(_, key)| keys.contains(key)).cloned().collect();
-            let reader = ObjectRows::<T>::new(ObjectReader::open(&input)?, builder.mapper(options));
+            let reader = ObjectRows::<T>::new(ObjectReader::open(&input)?, builder.mapper(&dialect.map));
             (Box::new(reader), ColumnMapping::from_header(input.name(), &keys, T::FIELDS, &[], &top_level)?)
         };
         formats.check_ids(&columns)?;
@@ -206,8 +205,8 @@ impl<T: ReadableEntity> EntitySource<T> {
 }
 
 impl<T: ReadableEntity> EntityBuilder<T> {
-    fn mapper(&self, options: &EntityReadOptions) -> ObjectMapper {
-        ObjectMapper { map: options.dialect.map.clone(), warnings: self.warnings.clone(), ..ObjectMapper::default() }
+    fn mapper(&self, map: &[(String, String)]) -> ObjectMapper {
+        ObjectMapper { map: map.to_vec(), warnings: self.warnings.clone(), ..ObjectMapper::default() }
     }
 }
 

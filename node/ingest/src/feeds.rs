@@ -34,8 +34,8 @@ use crate::entities::{EntityBuilder, EntityReadOptions, EntityRow, EntityRowRead
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::messages::pluralize;
-use crate::records::{self, DelimitedReader, DelimitedRecord};
 use crate::row::{RejectReason, SourceRow};
+use crate::table::TableReader;
 use crate::upload::MAX_UPLOAD_INDEX_BYTES;
 use crate::warnings::ImportWarnings;
 use docent_api::uploads::{PreviewField, UploadFormat};
@@ -88,11 +88,8 @@ pub fn detect(input: &InputFile, dialect: &CsvDialect) -> Result<Option<Detected
     if xml::is_xml(input)? {
         return Ok(FeedFormat::named(MERCHANT).map(|format| DetectedFeed { format, is_xml: true }));
     }
-    if !dialect.has_header {
-        return Ok(None);
-    }
-    let Ok(header) = records::read_header(&mut dialect.open_records(input)?, input.name()) else { return Ok(None) };
-    Ok(header::recognize(&header).map(|format| DetectedFeed { format, is_xml: false }))
+    let Ok(table) = TableReader::open(input, dialect, UploadFormat::Csv) else { return Ok(None) };
+    Ok(header::recognize(&table.names).map(|format| DetectedFeed { format, is_xml: false }))
 }
 
 /// Opens a file as a feed in `format`. An export of WooCommerce or Magento is read once here, to link its variants.
@@ -176,44 +173,25 @@ impl FeedContext {
 /// The cells of one row, as many as the header has.
 type Cells = Vec<String>;
 
-/// The rows of a delimited feed.
-struct TableRows {
-    name: String,
-    records: DelimitedReader,
-    column_count: usize,
-    /// Partition columns are appended to each row, and would be in the wrong place in a short one.
-    has_partition: bool,
-}
-
-impl TableRows {
-    /// Opens the file, and returns its header too.
-    fn open(input: &InputFile, dialect: &CsvDialect) -> Result<(TableRows, Vec<String>)> {
-        let mut records = dialect.open_records(input)?;
-        let header = records::read_header(&mut records, input.name())?;
-        let has_partition = !input.partition().is_empty();
-        Ok((TableRows { name: input.name().to_owned(), records, column_count: header.len(), has_partition }, header))
-    }
-
-    /// Returns the next row. One that ends early is filled with empty cells, because WooCommerce adds columns while it
-    /// exports, and writes the header last.
-    fn next_row(&mut self, reader: RowReader<'_>) -> Result<Option<SourceRow<Cells>>> {
-        let record = self.records.next_record().map_err(|error| IngestError::read_failed(&self.name, &error))?;
-        let Some(DelimitedRecord { line, fields }) = record else { return Ok(None) };
-        let short_lengths = reader.columns.min_cell_count()..self.column_count;
-        let record = match fields {
-            Ok(mut cells) if short_lengths.contains(&cells.len()) && !self.has_partition => {
-                reader.warn("the row is shorter than the header, so its last cells count as empty");
-                cells.resize(self.column_count, String::new());
-                Ok(cells)
-            }
-            Ok(cells) if cells.len() != self.column_count => {
-                let actual = pluralize(cells.len() as u64, "field");
-                Err(RejectReason::for_line(format!("{actual} where the header has {}", self.column_count)))
-            }
-            other => other,
-        };
-        Ok(Some(SourceRow { line, record }))
-    }
+/// Returns the next row of a delimited feed. One that ends early is filled with empty cells, because WooCommerce adds
+/// columns while it exports, and writes the header last.
+fn next_cells(table: &mut TableReader, reader: RowReader<'_>) -> Result<Option<SourceRow<Cells>>> {
+    let Some(SourceRow { line, record }) = table.next_row()? else { return Ok(None) };
+    let column_count = table.names.len();
+    let short_lengths = reader.columns.min_cell_count()..column_count;
+    let record = match record {
+        Ok(mut cells) if short_lengths.contains(&cells.len()) && !reader.columns.has_partition => {
+            reader.warn("the row is shorter than the header, so its last cells count as empty");
+            cells.resize(column_count, String::new());
+            Ok(cells)
+        }
+        Ok(cells) if cells.len() != column_count => {
+            let actual = pluralize(cells.len() as u64, "field");
+            Err(RejectReason::for_line(format!("{actual} where the header has {column_count}")))
+        }
+        other => other,
+    };
+    Ok(Some(SourceRow { line, record }))
 }
 
 /// What the rows of a file need from each other, if a variant may come before its product.
@@ -227,7 +205,7 @@ trait RowIndex: Send {
 /// Reads the items of a delimited feed.
 struct TableFeed {
     context: FeedContext,
-    rows: TableRows,
+    table: TableReader,
     columns: FeedColumns,
     index: Option<Box<dyn RowIndex>>,
     /// The adjacent rows of the product that is being read.
@@ -243,9 +221,10 @@ impl TableFeed {
             return Err(IngestError::invalid_options(format!("a {} needs its header", context.format.title))
                 .with_hint("leave out --no-header or --format"));
         }
-        let (mut rows, header) = TableRows::open(input, dialect)?;
-        rows.records.report_to(&context.warnings);
-        let mut columns = FeedColumns::resolve(&context, header)?;
+        let mut table = TableReader::open(input, dialect, UploadFormat::Csv)?;
+        table.report_to(&context.warnings);
+        let mut columns = FeedColumns::resolve(&context, table.names.clone())?;
+        columns.has_partition = !input.partition().is_empty();
         let has_content = dialect.map.iter().any(|(field, _)| field != "item_id") || !columns.attributes.is_empty();
         if has_content && context.format.name == SHOPIFY_INVENTORY {
             let message = format!("a {} sets only stock", context.format.title);
@@ -262,16 +241,16 @@ impl TableFeed {
             let silent_context = FeedContext { warnings: ImportWarnings::default(), ..context.clone() };
             let reader = RowReader { context: &silent_context, columns: &columns };
             let max_bytes = if input.is_uploaded() { MAX_UPLOAD_INDEX_BYTES } else { MAX_INDEX_BYTES };
-            while let Some(SourceRow { line, record }) = rows.next_row(reader)? {
+            while let Some(SourceRow { line, record }) = next_cells(&mut table, reader)? {
                 if record.is_ok_and(|cells| index.add_row(reader, line, &cells) > max_bytes) {
                     let message =
-                        format!("the products of {} take more than {} MiB of memory", rows.name, max_bytes >> 20);
+                        format!("the products of {} take more than {} MiB of memory", context.name, max_bytes >> 20);
                     return Err(IngestError::unreadable(message).with_hint("export some categories at a time"));
                 }
             }
-            rows = TableRows::open(input, dialect)?.0;
+            table = TableReader::open(input, dialect, UploadFormat::Csv)?;
         }
-        Ok(TableFeed { context, rows, columns, index, product: ProductRows::default(), ready: VecDeque::new() })
+        Ok(TableFeed { context, table, columns, index, product: ProductRows::default(), ready: VecDeque::new() })
     }
 }
 
@@ -303,7 +282,7 @@ impl EntityRowReader for TableFeed {
     fn next_row(&mut self) -> Result<Option<EntityRow>> {
         let reader = RowReader { context: &self.context, columns: &self.columns };
         while self.ready.is_empty() {
-            let Some(SourceRow { line, record }) = self.rows.next_row(reader)? else {
+            let Some(SourceRow { line, record }) = next_cells(&mut self.table, reader)? else {
                 self.ready.extend(std::mem::take(&mut self.product).into_items(reader));
                 break;
             };

@@ -8,7 +8,8 @@ use crate::error::{IngestError, Result};
 use crate::messages::shorten_quote;
 use crate::type_mapping::TypeRule;
 use docent_types::schema::{EventType, FeedbackKind, HidePolicy, MAX_TYPES, Schema};
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -20,34 +21,6 @@ pub const CONFIG_FILE: &str = "config.toml";
 const USUAL_CONFIG: &str =
     "[recommend.data_source]\npositive_feedback_types = ['star', 'like']\nread_feedback_types = ['read']";
 const ALL_VALUES: RangeInclusive<f32> = f32::MIN..=f32::MAX;
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct GorseConfig {
-    recommend: RecommendSection,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct RecommendSection {
-    data_source: DataSourceSection,
-    replacement: ReplacementSection,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct DataSourceSection {
-    negative_feedback_types: Vec<String>,
-    positive_feedback_types: Vec<String>,
-    read_feedback_types: Vec<String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ReplacementSection {
-    /// Whether items with feedback are recommended again.
-    enable_replacement: bool,
-}
 
 /// What the events of one type mean if their values are in a range.
 struct FeedbackEntry {
@@ -72,35 +45,35 @@ impl GorseTypes {
     /// The text is not TOML, has a malformed entry or too many, or lists no positive type.
     pub fn from_config(text: Option<&str>) -> Result<GorseTypes> {
         // The full error would quote its line, which may hold the password of a database.
-        let config: GorseConfig =
+        let config: Value =
             toml::from_str(text.unwrap_or(USUAL_CONFIG)).map_err(|error| config_error(error.message()))?;
-        let RecommendSection { data_source, replacement } = config.recommend;
-        if data_source.positive_feedback_types.is_empty() {
-            return Err(config_error("[recommend.data_source] has no positive_feedback_types"));
-        }
-
-        let mut entries_by_type: BTreeMap<&str, Vec<FeedbackEntry>> = BTreeMap::new();
-        for (meaning, expressions) in [
-            (FeedbackKind::Negative, &data_source.negative_feedback_types),
-            (FeedbackKind::Positive, &data_source.positive_feedback_types),
-            (FeedbackKind::Impression, &data_source.read_feedback_types),
+        let mut entries_by_type: BTreeMap<String, Vec<FeedbackEntry>> = BTreeMap::new();
+        for (meaning, key) in [
+            (FeedbackKind::Negative, "negative_feedback_types"),
+            (FeedbackKind::Positive, "positive_feedback_types"),
+            (FeedbackKind::Impression, "read_feedback_types"),
         ] {
+            let expressions: Vec<String> = read_setting(&config["recommend"]["data_source"][key])?;
+            if meaning == FeedbackKind::Positive && expressions.is_empty() {
+                return Err(config_error("[recommend.data_source] has no positive_feedback_types"));
+            }
             if expressions.len() > MAX_TYPES {
                 return Err(config_error(&format!("a list has more than {MAX_TYPES} feedback types")));
             }
-            for expression in expressions {
+            for expression in &expressions {
                 let Some((name, values)) = parse_expression(expression) else {
                     let quote = shorten_quote(expression);
                     return Err(config_error(&format!("{quote:?} is not a feedback type such as star or read>=3")));
                 };
-                entries_by_type.entry(name).or_default().push(FeedbackEntry { meaning, values });
+                entries_by_type.entry(name.to_owned()).or_default().push(FeedbackEntry { meaning, values });
             }
         }
 
-        let hides = if replacement.enable_replacement { HidePolicy::Never } else { HidePolicy::Always };
+        let recommends_again = read_setting(&config["recommend"]["replacement"]["enable_replacement"])?;
+        let hides = if recommends_again { HidePolicy::Never } else { HidePolicy::Always };
         let mut translated = GorseTypes { rules: Vec::new(), is_assumed: text.is_none(), types: BTreeMap::new() };
         for (name, entries) in entries_by_type {
-            translated.add_type(name, entries, hides);
+            translated.add_type(&name, entries, hides);
         }
         Ok(translated)
     }
@@ -146,6 +119,11 @@ impl GorseTypes {
         }
         schema
     }
+}
+
+fn read_setting<T: DeserializeOwned + Default>(value: &Value) -> Result<T> {
+    let setting: Option<T> = serde_json::from_value(value.clone()).map_err(|error| config_error(&error.to_string()))?;
+    Ok(setting.unwrap_or_default())
 }
 
 fn config_error(reason: &str) -> IngestError {

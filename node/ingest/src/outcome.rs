@@ -1,6 +1,7 @@
 //! Reads the column of a log that says whether the user acted on the item that was shown.
 
 use crate::cells::parse_flag;
+use crate::item_lists::IMPRESSION_TYPE;
 use crate::messages::shorten_quote;
 use crate::names::simplify;
 use crate::row::RejectReason;
@@ -8,7 +9,6 @@ use crate::table::is_missing;
 use crate::time::parse_date;
 use docent_proto::v1::Event;
 
-const IMPRESSION: &str = "impression";
 /// Parts of the names of columns in which a yes means that the user passed the item over.
 pub(crate) const NEGATIVE_STEMS: &str = "skip ignor dismiss bounce dislik reject notclick noclick nonclick unclick \
     notinterest uninterest notlike notrelevant irrelevant notwatch unwatch notopen unopen unread thumbsdown downvot";
@@ -18,20 +18,32 @@ pub(crate) fn has_stem(name: &str, stems: &str) -> bool {
     stems.split(' ').any(|stem| name.contains(stem))
 }
 
+/// Reads a flag, or the word for yes or no in one of several languages.
+pub(crate) fn parse_yes_no(cell: &str) -> Option<bool> {
+    parse_flag(cell).or_else(|| match simplify(cell).as_str() {
+        "ja" | "oui" | "si" | "sí" | "sì" | "sim" | "tak" | "evet" | "да" | "はい" | "是" | "wahr" | "vrai" => {
+            Some(true)
+        }
+        "nein" | "non" | "não" | "nee" | "nej" | "nie" | "hayır" | "нет" | "いいえ" | "否" | "falsch" | "faux" => {
+            Some(false)
+        }
+        _ => None,
+    })
+}
+
 /// Reads a flag, a count, or a word such as `ignored`.
 pub(crate) fn parse_outcome(cell: &str) -> Option<bool> {
     if let Ok(number) = cell.parse::<f32>() {
         return number.is_finite().then_some(number > 0.0);
     }
     match simplify(cell).as_str() {
-        "click" | "clicked" | "accepted" | "opened" | "liked" | "positive" | "ja" | "oui" => Some(true),
-        "noclick" | "notclicked" | "ignored" | "skipped" | "dismissed" | "rejected" | "shown" | "negative" | "nein"
-        | "non" => Some(false),
+        "click" | "clicked" | "accepted" | "opened" | "liked" | "positive" => Some(true),
+        "noclick" | "notclicked" | "ignored" | "skipped" | "dismissed" | "rejected" | "shown" | "negative" => {
+            Some(false)
+        }
         "up" | "thumbsup" | "upvote" | "recommended" => Some(true),
         "down" | "thumbsdown" | "downvote" | "notrecommended" => Some(false),
-        "si" | "sí" | "sì" | "sim" | "tak" | "evet" | "да" | "はい" | "是" | "wahr" | "vrai" => Some(true),
-        "não" | "nee" | "nej" | "nie" | "hayır" | "нет" | "いいえ" | "否" | "falsch" | "faux" => Some(false),
-        _ => parse_flag(cell),
+        _ => parse_yes_no(cell),
     }
 }
 
@@ -49,9 +61,9 @@ pub(crate) fn apply_outcome(event: &mut Event, column: &str, cell: &str) -> Resu
     };
     let has_acted = is_yes != has_stem(&simplify(column), NEGATIVE_STEMS);
     if !has_acted {
-        IMPRESSION.clone_into(&mut event.r#type);
+        IMPRESSION_TYPE.clone_into(&mut event.r#type);
         event.value = None;
-    } else if event.r#type.eq_ignore_ascii_case(IMPRESSION) {
+    } else if event.r#type.eq_ignore_ascii_case(IMPRESSION_TYPE) {
         // A log may call all its rows impressions. This one gets the default type instead.
         event.r#type.clear();
     }

@@ -7,7 +7,8 @@ use crate::sql_names::quote_text;
 use docent_proto::v1::Event;
 use docent_types::order_line::RETURN_TYPE;
 use docent_types::schema::{FeedbackKind, Schema};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use itertools::Itertools;
+use std::collections::{BTreeSet, HashMap};
 
 /// With fewer likes, nearly all may be taken back by chance.
 const MIN_JUDGED_LIKES: u64 = 20;
@@ -34,24 +35,18 @@ struct PairHistory<'a> {
 /// Judges the first events of a file that has a column of types.
 pub fn check_reversals(events: &[&Event], schema: &Schema, plan: &ReadingPlan) -> Option<DoubtfulReading> {
     let TypeColumn { table, column } = plan.type_column.as_deref()?;
-    let mut like_counts: BTreeMap<&str, u64> = BTreeMap::new();
-    let mut reversal_counts: BTreeMap<&str, u64> = BTreeMap::new();
     let has_sales = events.iter().any(|event| event.r#type == "purchase");
-    for history in read_histories(events, schema) {
-        if let Some(name) = history.first_like {
-            *like_counts.entry(name).or_default() += 1;
-        }
-        // The start of a busy log has the returns of earlier loans, and not yet those of its own. A shop's returns
-        // of earlier sales take back nothing in this file, and leaving them out would overstate its revenue.
-        if let Some(name) = history.last_dislike
-            && (history.first_like.is_some() || (name == RETURN_TYPE && !has_sales))
-        {
-            *reversal_counts.entry(name).or_default() += 1;
-        }
-    }
-    let like_count: u64 = like_counts.values().sum();
-    let (like_type, _) = like_counts.into_iter().max_by_key(|(_, count)| *count)?;
-    let (reversal_type, reversal_count) = reversal_counts.into_iter().max_by_key(|(_, count)| *count)?;
+    let histories = read_histories(events, schema);
+    let likes = histories.iter().filter_map(|history| history.first_like);
+    // The start of a busy log has the returns of earlier loans, and not yet those of its own. A shop's returns of
+    // earlier sales take back nothing in this file, and leaving them out would overstate its revenue.
+    let reversals = histories.iter().filter_map(|history| {
+        history.last_dislike.filter(|name| history.first_like.is_some() || (*name == RETURN_TYPE && !has_sales))
+    });
+    let like_count = likes.clone().count() as u64;
+    let (_, like_type) = likes.sorted().dedup_with_count().max()?;
+    let (reversal_count, reversal_type) = reversals.sorted().dedup_with_count().max()?;
+    let reversal_count = reversal_count as u64;
     if like_count < MIN_JUDGED_LIKES || 100 * reversal_count < MIN_REVERSED_PERCENT * like_count {
         return None;
     }

@@ -170,6 +170,10 @@ impl CollectionAttributes {
         self
     }
 
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.examples.contains_key(name)
+    }
+
     pub(crate) fn is_declared_as_text(&self, name: &str) -> bool {
         self.declared_texts.contains(name)
     }
@@ -197,8 +201,8 @@ struct ColumnUse {
 }
 
 /// Names the attributes of one source.
-pub(super) struct AttributeNamer {
-    pub(super) collection: CollectionAttributes,
+pub(crate) struct AttributeNamer {
+    pub(crate) collection: CollectionAttributes,
     /// The meanings that the values of columns have shown, in place of those that their names suggest.
     meanings: BTreeMap<String, Meaning>,
     /// The collection's name for each meaning, if it has one.
@@ -271,10 +275,12 @@ impl AttributeNamer {
             let is_misfit = column.meaning == Meaning::Stock && !value.is_none_or(is_count);
             let meaning = match column.meaning {
                 _ if is_described && name == "status" => Meaning::EditorialStatus,
-                _ if is_misfit || (is_described && column.rank > 0) => Meaning::Other,
+                _ if is_described && column.rank > 0 => Meaning::Other,
+                _ if is_misfit && value.and_then(Availability::parse).is_some() => Meaning::IsAvailable,
+                _ if is_misfit => Meaning::Other,
                 meaning => meaning,
             };
-            let is_best = meaning != Meaning::Other && named.get(meaning).is_none();
+            let is_best = meaning != Meaning::Other && !is_misfit && named.get(meaning).is_none();
             let target = &column.targets[usize::from(!is_best)];
             let is_free = !named.values.contains_key(target);
             if is_free && let Some(value) = named.values.remove(name) {

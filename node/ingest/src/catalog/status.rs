@@ -1,8 +1,8 @@
 //! Hides drafts and archived items, and shows them again once a file has them on offer.
 
 use super::spelling::{Meaning, NamedAttributes};
-use crate::cells::parse_flag;
 use crate::names::{self, simplify};
+use crate::outcome::parse_yes_no;
 use crate::row::EntityUpdate;
 use crate::warnings::ImportWarnings;
 use docent_proto::v1::Item;
@@ -19,11 +19,11 @@ pub(crate) fn is_on_offer(meaning: Meaning, value: Option<&str>) -> Option<bool>
         (Meaning::IsWithdrawn, None) => Some(true),
         (Meaning::IsWithdrawn, Some(mark)) => {
             let is_time = mark.len() >= "1/1/26".len() && mark.starts_with(|c: char| c.is_ascii_digit());
-            parse_flag(mark).or(is_time.then(|| !mark.starts_with("0000"))).map(|is_withdrawn| !is_withdrawn)
+            parse_yes_no(mark).or(is_time.then(|| !mark.starts_with("0000"))).map(|is_withdrawn| !is_withdrawn)
         }
         // WooCommerce has these for drafts and pending products.
         (Meaning::IsOnOffer, Some("-1" | "2")) => Some(false),
-        (Meaning::IsOnOffer, Some(word)) => parse_flag(word).or_else(|| is_on_offer(Meaning::Status, value)),
+        (Meaning::IsOnOffer, Some(word)) => parse_yes_no(word).or_else(|| is_on_offer(Meaning::Status, value)),
         (_, Some(word)) if meaning.is_status() => {
             let is_withheld = is_editorial && names::has(names::WITHHELD_STATUSES, word);
             let is_off = is_withheld || names::has(names::WITHDRAWN_STATUSES, word);

@@ -1,8 +1,8 @@
 //! Reads whether an item can be ordered, and keeps `in_stock`, `availability` and `stock` in agreement.
 
 use super::spelling::{Meaning, NamedAttributes};
-use crate::cells::parse_flag;
 use crate::names::simplify;
+use crate::outcome::parse_yes_no;
 use crate::warnings::ImportWarnings;
 
 /// Whether an item can be ordered. The order is from worst to best.
@@ -17,7 +17,7 @@ pub(crate) enum Availability {
 impl Availability {
     /// Reads a flag, a count, or words such as `in stock (3 left)` and `https://schema.org/InStock`.
     pub(crate) fn parse(text: &str) -> Option<Availability> {
-        if let Some(is_in_stock) = parse_flag(text).or(is_count(text).then(|| is_positive(text))) {
+        if let Some(is_in_stock) = parse_yes_no(text).or(is_count(text).then(|| is_positive(text))) {
             return Some(Availability::from_flag(is_in_stock));
         }
         match simplify(text.rsplit('/').next()?.split('(').next()?).as_str() {
@@ -26,8 +26,6 @@ impl Availability {
             | "ausverkauft" => Some(Availability::OutOfStock),
             "preorder" => Some(Availability::Preorder),
             "backorder" | "onbackorder" | "availablefororder" | "ondisplaytoorder" => Some(Availability::Backorder),
-            "ja" | "oui" | "sí" => Some(Availability::InStock),
-            "nein" | "non" => Some(Availability::OutOfStock),
             _ => None,
         }
     }
@@ -66,7 +64,7 @@ pub(super) fn derive(named: &mut NamedAttributes<'_>, is_store_row: bool, warnin
         let Some((column, value)) = named.column(meaning).zip(named.get(meaning)) else { continue };
         let mut parsed = value.and_then(Availability::parse);
         if meaning == Meaning::IsSoldOut {
-            parsed = value.and_then(parse_flag).map(|is_sold_out| Availability::from_flag(!is_sold_out));
+            parsed = value.and_then(parse_yes_no).map(|is_sold_out| Availability::from_flag(!is_sold_out));
         }
         if value.is_some() && parsed.is_none() {
             warnings.record(format!("{} does not say whether the item is in stock", column.source));

@@ -3,9 +3,13 @@
 use super::*;
 use crate::entities::{EntityReadOptions, open_items};
 use crate::feeds::{self, FeedFormat, FeedOptions};
-use crate::test_support::{owned_pairs, read_rows, temp_input};
+use crate::stream::{EntityStreamReader, StreamFormat, StreamMessage, StreamReader};
+use crate::test_support::{event_defaults, owned_pairs, read_rows, temp_input};
+use crate::upload::UploadRows;
+use crate::upload::tests::upload;
 use docent_api::uploads::UploadFormat;
 use docent_types::schema::attribute::AttributeType;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 fn collection(attributes: &[(&str, &str)]) -> EntityReadOptions {
@@ -149,4 +153,112 @@ fn prices_and_dates_are_read_by_their_columns() {
     let grouped = read_text("sku,price\na,\"1,299\"\nb,80\n", UploadFormat::Csv, &EntityReadOptions::default());
     assert_eq!(attributes(&grouped[0]), "price=1299");
     assert_eq!(updates[1].record.published_ms, crate::time::parse_date("2026-02-01").ok());
+}
+
+const PRODUCT_COLUMNS: [&str; 7] =
+    ["SKU", "Product Title", "Category Name", "Description", "Price", "In Stock", "Active"];
+
+fn assert_products_are_clean(updates: &[EntityUpdate<Item>]) {
+    let [jug, mug] = updates else { panic!("expected two items in {updates:?}") };
+    assert_eq!([&jug.record.title, &jug.record.description], ["Tea & jug", "Holds a litre."]);
+    assert_eq!(jug.record.categories, ["Pots & pans"]);
+    assert_eq!([&jug.record.attributes["price"], &jug.record.attributes["in_stock"]], ["12.5", "true"]);
+    assert_eq!(mug.record.attributes["in_stock"], "false");
+    assert!(jug.record.expires_ms.is_none() && jug.removed_fields.contains(&"expires_at"));
+    assert_eq!(mug.record.expires_ms, Some(status::NOT_ON_OFFER_EXPIRY_MS));
+}
+
+fn product_rows() -> [[Value; 7]; 2] {
+    let jug = json!(["jug", "Tea &amp; jug", "Pots &amp; pans", "<p>Holds a <b>litre</b>.</p>", 12.5, true, true]);
+    let mug = json!(["mug", "Mug", "Cups", "Small", 3, false, false]);
+    [jug, mug].map(|row| serde_json::from_value(row).unwrap())
+}
+
+fn read_message(value: &Value, collection: CollectionAttributes) -> EntityUpdate<Item> {
+    let format =
+        StreamFormat { map: Vec::new(), event_format: Default::default(), encoding: None, defaults: event_defaults() };
+    let mut reader = EntityStreamReader::<Item>::new(format).unwrap();
+    reader.set_collection(collection);
+    let value = value.to_string();
+    let message =
+        StreamMessage { topic: "items", partition: 0, offset: 0, timestamp_ms: None, value: value.as_bytes() };
+    reader.read(&message, 0).remove(0).unwrap()
+}
+
+#[test]
+fn the_messages_and_change_records_of_a_stream_are_cleaned() {
+    let rows = product_rows().map(|row| Value::from_iter(PRODUCT_COLUMNS.into_iter().zip(row)));
+    assert_products_are_clean(&rows.each_ref().map(|row| read_message(row, Default::default())));
+    let changes = rows.map(|row| json!({ "op": "u", "before": null, "after": row }));
+    assert_products_are_clean(&changes.map(|change| read_message(&change, Default::default())));
+
+    for (key, value, is_hidden) in [
+        ("status", json!("DRAFT"), true),
+        ("post_status", json!("pending"), true),
+        ("published", json!(false), true),
+        ("deletedAt", json!(1_767_225_600_000_000_u64), true),
+        ("deletedAt", json!(null), false),
+        ("status", json!("used"), false),
+    ] {
+        let update = read_message(&json!({ "id": "a", key: value }), Default::default());
+        assert_eq!(update.record.expires_ms.is_some(), is_hidden, "{key}: {value}");
+    }
+    let update = read_message(&json!({ "id": "a", "Stock": "yes" }), Default::default());
+    assert_eq!(update.record.attributes["in_stock"], "true");
+}
+
+#[test]
+fn a_stream_keeps_the_names_that_its_collection_has() {
+    let known = collection(&[("Price", "1"), ("category_name", "Cups")]).collection;
+    let update = read_message(&json!({ "id": "a", "price": 5, "category_name": "Pots" }), known);
+    assert_eq!(attributes(&update), "Price=5 category_name=Pots");
+}
+
+/// The result of a query is CSV with the database's own flags, in which a null is an empty cell.
+#[test]
+fn the_rows_of_a_database_are_cleaned_also_if_a_poll_returns_only_one() {
+    let header = "sku,product_title,category_name,description,price,in_stock,is_active,deleted_at\n";
+    let jug = "jug,Tea &amp; jug,Pots &amp; pans,<p>Holds a <b>litre</b>.</p>,12.5";
+    for (yes, no) in [("true", "false"), ("1", "0"), ("Y", "N"), ("ja", "nein")] {
+        for withdrawal in [format!("{no},"), format!("{yes},2026-01-01 10:00:00+00")] {
+            let rows = [format!("{jug},{yes},{yes},\n"), format!("mug,Mug,Cups,Small,3,{no},{withdrawal}\n")];
+            let read = |rows: &str| read_text(&format!("{header}{rows}"), UploadFormat::Csv, &Default::default());
+            assert_products_are_clean(&read(&rows.concat()));
+            assert_products_are_clean(&rows.map(|row| read(&row)).concat());
+        }
+    }
+}
+
+#[test]
+fn the_sheet_of_a_workbook_is_cleaned() {
+    let mut sheet = String::new();
+    for row in [PRODUCT_COLUMNS.map(Value::from)].into_iter().chain(product_rows()) {
+        let cells = row.map(|cell| match cell {
+            Value::String(text) => {
+                format!("<c t=\"inlineStr\"><is><t>{}</t></is></c>", html_escape::encode_text(&text))
+            }
+            Value::Bool(flag) => format!("<c t=\"b\"><v>{}</v></c>", u8::from(flag)),
+            number => format!("<c><v>{number}</v></c>"),
+        });
+        sheet += &format!("<row>{}</row>", cells.concat());
+    }
+    let link = |kind: &str, target: &str| {
+        let kind = format!("http://schemas.openxmlformats.org/officeDocument/2006/relationships/{kind}");
+        format!(r#"<Relationships><Relationship Id="r" Type="{kind}" Target="{target}"/></Relationships>"#)
+    };
+    let mut writer = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
+    for (name, content) in [
+        ("[Content_Types].xml", "<Types/>".to_owned()),
+        ("_rels/.rels", link("officeDocument", "xl/workbook.xml")),
+        ("xl/workbook.xml", r#"<workbook><sheets><sheet name="Products" r:id="r"/></sheets></workbook>"#.to_owned()),
+        ("xl/_rels/workbook.xml.rels", link("worksheet", "worksheets/1.xml")),
+        ("xl/worksheets/1.xml", format!("<worksheet><sheetData>{sheet}</sheetData></worksheet>")),
+    ] {
+        writer.start_file(name, zip::write::SimpleFileOptions::default()).unwrap();
+        std::io::Write::write_all(&mut writer, content.as_bytes()).unwrap();
+    }
+    let workbook = writer.finish().unwrap().into_inner();
+    let chunks = upload(&workbook, json!({}), workbook.len(), &ImportWarnings::default()).unwrap();
+    let [UploadRows::Items(rows)] = &chunks[..] else { panic!("expected items in {chunks:?}") };
+    assert_products_are_clean(&rows.iter().map(|row| row.record.clone().unwrap()).collect_vec());
 }

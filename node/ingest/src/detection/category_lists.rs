@@ -2,8 +2,9 @@
 
 use super::sample::TableSample;
 use docent_types::limits::{MAX_CATEGORIES, MAX_NAME_BYTES};
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The most names that a plan remembers. Every cursor of an upload repeats them.
 const MAX_KNOWN_NAMES: usize = 200;
@@ -43,10 +44,7 @@ impl TableSample {
         }
         let has_semicolons = cells.iter().any(|cell| split_cell(cell, ';').len() > 1);
         let separator = if has_semicolons { ';' } else { ',' };
-        let mut cell_counts: BTreeMap<&str, usize> = BTreeMap::new();
-        for part in cells.iter().flat_map(|cell| split_cell(cell, separator)) {
-            *cell_counts.entry(part).or_default() += 1;
-        }
+        let mut cell_counts = cells.iter().flat_map(|cell| split_cell(cell, separator)).counts();
         cell_counts.retain(|name, count| *count > 1 && name.len() <= MAX_NAME_BYTES);
 
         let expects_lists = has_semicolons || self.named("genre genres tags labels").contains(&column);
@@ -66,7 +64,7 @@ impl TableSample {
                 has_only_bare_lists &= has_bare_comma(cell);
             }
         }
-        let known_names = cell_counts.into_keys().take(MAX_KNOWN_NAMES).map(str::to_owned).collect();
+        let known_names = cell_counts.into_keys().sorted().take(MAX_KNOWN_NAMES).map(str::to_owned).collect();
         let splitter = CategorySplitter { separator, has_only_bare_lists, known_names };
         (list_count > 0 && 2 * list_count >= divisible_count).then_some(splitter)
     }
@@ -100,8 +98,7 @@ fn split_cell(cell: &str, separator: char) -> Vec<&str> {
         }
     }
     parts.push(cell[start..].trim());
-    let mut seen = BTreeSet::new();
-    parts.retain(|part| !part.is_empty() && seen.insert(*part));
+    let parts = parts.into_iter().filter(|part| !part.is_empty()).unique().collect_vec();
     // In `Food, Drink > Tea`, the comma belongs to a level of the path.
     let is_one_path = separator == ',' && cell.contains('>') && !parts.iter().all(|part| part.contains('>'));
     if is_one_path { vec![cell] } else { parts }

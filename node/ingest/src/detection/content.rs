@@ -3,17 +3,15 @@
 use super::names;
 use super::sample::TableSample;
 use super::stores::STORE_FIELD;
-use crate::columns::{EVENT_FIELDS, ITEM_FIELDS, PROPERTY_FIELDS};
+use crate::columns::{EVENT_FIELDS, PROPERTY_FIELDS};
 use crate::error::{IngestError, Result};
-use crate::json::JsonObject;
 use crate::messages::shorten_quote;
 use crate::orders::{is_order_field, is_reversal, maps_orders, usual_meaning};
 use crate::{feeds, ga4};
 use docent_api::uploads::{FileContent, UploadFormat};
 use docent_types::schema::Schema;
 use docent_types::schema::orders::StatusMeaning;
-use serde_json::Value;
-use std::collections::HashSet;
+use itertools::Itertools;
 
 /// A table is not taken for users if this number and this share of its rows give an earlier user other values.
 const MIN_USER_CONFLICTS: usize = 10;
@@ -36,10 +34,9 @@ impl TableSample {
         {
             return Ok(if feed.format.is_stock_file { FileContent::Stock } else { FileContent::Items });
         }
-        let item_columns =
-            [self.synonyms_of(&EVENT_FIELDS, "item_id"), self.named(names::ITEM), self.named(names::SKU)].concat();
+        let item_columns = self.item_columns();
         let has_item = !item_columns.is_empty() || self.given.column_of("item_id").is_some();
-        let has_title = self.has_field(&ITEM_FIELDS, "title") || self.has_named(names::TITLE);
+        let has_title = self.has_title_column();
         let has_time = self.has_time();
         // A catalog may have a column such as the address of each item's seller.
         let is_like_catalog =
@@ -97,9 +94,8 @@ impl TableSample {
         has_header && self.given.column_of("type").is_none()
     }
 
-    pub(super) fn is_ga4_export(&self) -> bool {
-        let keys: JsonObject = self.names.iter().map(|name| (name.clone(), Value::Null)).collect();
-        self.format == UploadFormat::Jsonl && ga4::is_export_row(&keys, &self.given.map)
+    pub(crate) fn is_ga4_export(&self) -> bool {
+        self.format == UploadFormat::Jsonl && ga4::is_export_row(&self.keys(), &self.given.map)
     }
 
     fn has_time(&self) -> bool {
@@ -121,7 +117,7 @@ impl TableSample {
         };
         let row_count = sample.rows.len();
         let repeat_count = sample.values(column).count() - sample.distinct_count(column);
-        let copy_count = row_count - sample.rows.iter().collect::<HashSet<_>>().len();
+        let copy_count = row_count - sample.rows.iter().unique().count();
         let conflict_count = repeat_count.saturating_sub(copy_count);
         let has_conflicts = conflict_count >= MIN_USER_CONFLICTS.max(row_count * MIN_USER_CONFLICT_PERCENT / 100);
         let is_like_events = 2 * repeat_count > row_count || (content == FileContent::Users && has_conflicts);
@@ -135,17 +131,13 @@ impl TableSample {
         )))
     }
 
-    /// Returns true if the user has mapped a field that neither events nor items have.
-    pub(super) fn is_mapped_as_orders(&self) -> bool {
-        maps_orders(&self.given.map)
-    }
-
     /// Returns true if each row is a product of an order.
     pub(super) fn has_order_lines(&self) -> bool {
-        if self.is_mapped_as_orders() {
+        if maps_orders(&self.given.map) {
             return true;
         }
-        let plan = self.choose_order_columns(super::ReadingPlan::from_map(&self.given_order_fields()));
+        let order_fields = self.given.map.iter().filter(|(field, _)| is_order_field(field)).cloned().collect_vec();
+        let plan = self.choose_order_columns(super::ReadingPlan::from_map(&order_fields));
         let has_quantity = plan.column_of("quantity").is_some();
         let has_product = ["item_id", "sku", "title"].iter().any(|field| plan.column_of(field).is_some());
         let has_sales = has_quantity && plan.column_of("user_id").is_some() && self.has_time();
@@ -169,10 +161,6 @@ impl TableSample {
     pub(super) fn has_change_records(&self) -> bool {
         let is_marked = self.named("op after").len() == 2 || self.index_of("__deleted").is_some();
         self.format == UploadFormat::Jsonl && is_marked
-    }
-
-    fn given_order_fields(&self) -> Vec<(String, String)> {
-        self.given.map.iter().filter(|(field, _)| is_order_field(field)).cloned().collect()
     }
 
     /// Returns true if a column holds event types. In orders, one named `type` may be that of a product or a payment,

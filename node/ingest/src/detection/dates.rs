@@ -2,6 +2,7 @@
 
 use super::names;
 use super::sample::TableSample;
+use crate::outcome::has_stem;
 use crate::time::{self, TimestampUnit};
 
 /// The start of 1990.
@@ -19,11 +20,16 @@ impl TableSample {
         !self.rows.is_empty() && dates.count() == self.rows.len()
     }
 
+    /// Returns the columns of dates that may be the time of an event, judging by their names.
+    pub(super) fn date_columns(&self) -> Vec<usize> {
+        let dates = (0..self.names.len()).filter(|column| self.has_only_dates(*column));
+        dates.filter(|column| !has_stem(&self.simple_names[*column], names::OTHER_DATES)).collect()
+    }
+
     /// Returns the columns such as `clicked_at` that begin with a time, unless they are kept as context.
     pub(super) fn action_time_columns(&self) -> Vec<usize> {
         let mut columns = self.named(names::ACTION_TIME);
-        columns.retain(|column| !self.dialect.context_columns.contains(&self.names[*column]));
-        columns.retain(|column| self.values(*column).next().is_some_and(is_time));
+        columns.retain(|column| !self.is_context(*column) && self.values(*column).next().is_some_and(is_time));
         columns
     }
 }

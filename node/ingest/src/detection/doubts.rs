@@ -10,10 +10,11 @@ use crate::events::EventDefaults;
 use crate::item_lists::CSV_EVENT_FIELDS;
 use crate::messages::shorten_quote;
 use crate::names::simplify;
+use crate::orders::maps_orders;
 use crate::outcome::{NEGATIVE_STEMS, has_stem, parse_outcome};
 use crate::plausibility::{AlternativeIds, DoubtfulReading, ReadingCorrection};
 use docent_types::schema::Schema;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 
 /// Values alone say too little about a table with fewer rows.
 pub(super) const MIN_JUDGED_ROWS: usize = 20;
@@ -161,9 +162,8 @@ impl TableSample {
     /// Returns true if the ids in a column recur, and each always comes with the same value of `column`.
     pub(super) fn is_property_of(&self, column: usize, id_column: Option<usize>) -> bool {
         let Some(id_column) = id_column else { return false };
-        let ids: HashSet<_> = self.rows.iter().map(|row| row.get(id_column)).collect();
-        let pairs: HashSet<_> = self.rows.iter().map(|row| (row.get(id_column), row.get(column))).collect();
-        pairs.len() == ids.len() && ids.len() + MIN_JUDGED_ROWS / 2 <= self.rows.len()
+        let id_count = self.combination_count([id_column]);
+        self.combination_count([id_column, column]) == id_count && id_count + MIN_JUDGED_ROWS / 2 <= self.rows.len()
     }
 
     pub(super) fn doubt_column(&self, column: usize, field: &str, finding: &str) -> DoubtfulReading {
@@ -201,7 +201,7 @@ impl TableSample {
     /// Doubts a plan of orders of which most came back.
     pub(super) fn check_returns(&self, plan: &ReadingPlan) -> Option<DoubtfulReading> {
         let returned_count = self.count_returned();
-        if self.is_mapped_as_orders() || self.rows.len() < MIN_JUDGED_ROWS || 2 * returned_count <= self.rows.len() {
+        if maps_orders(&self.given.map) || self.rows.len() < MIN_JUDGED_ROWS || 2 * returned_count <= self.rows.len() {
             return None;
         }
         let reason = format!(

@@ -71,13 +71,11 @@ impl TableSample {
         plan
     }
 
-    fn has_content(&self, plan: &ReadingPlan) -> bool {
-        CONTENT_FIELDS.iter().any(|field| plan.column_of(field).is_some() || self.has_field(&ITEM_FIELDS, field))
-    }
-
     /// Keeps the stores of a stock table apart, whose rows would otherwise overwrite each other.
     fn choose_store(&self, plan: &mut ReadingPlan) {
-        if self.has_content(plan) || self.stock_columns().is_empty() || self.index_of(STORE_CODE).is_some() {
+        let has_content =
+            CONTENT_FIELDS.iter().any(|field| plan.column_of(field).is_some() || self.has_field(&ITEM_FIELDS, field));
+        if has_content || self.stock_columns().is_empty() || self.index_of(STORE_CODE).is_some() {
             return;
         }
         let mut stores = self.named(names::STORE);

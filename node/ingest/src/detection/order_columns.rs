@@ -7,7 +7,6 @@ use crate::columns::EVENT_FIELDS;
 use crate::numbers::NumberFormat;
 use crate::orders::usual_meaning;
 use crate::time::parse_time_of_day;
-use std::collections::HashMap;
 
 /// A column with more different values than this is not the status of orders.
 const MAX_STATUS_VALUES: usize = 12;
@@ -58,8 +57,7 @@ impl TableSample {
             self.choose(&mut plan, field, self.named(names));
         }
         // A column `name` is the customer's, unless it follows the product's code.
-        let codes: Vec<usize> =
-            ["item_id", "sku"].iter().filter_map(|field| self.index_of(plan.column_of(field)?)).collect();
+        let codes: Vec<usize> = ["item_id", "sku"].iter().filter_map(|field| self.mapped_index(&plan, field)).collect();
         let mut titles = self.named("name");
         titles.retain(|column| codes.iter().any(|code| code + 1 == *column));
         titles.extend(self.named(names::LINE_TITLE));
@@ -75,11 +73,8 @@ impl TableSample {
         if plan.column_of("price").is_none() {
             self.choose(&mut plan, "total", self.named(names::LINE_TOTAL));
         }
-        self.choose(
-            &mut plan,
-            "status",
-            self.named("type").into_iter().filter(|column| self.distinct_count(*column) == 0).collect(),
-        );
+        let empty_types = self.named("type").into_iter().filter(|column| self.distinct_count(*column) == 0);
+        self.choose(&mut plan, "status", empty_types.collect());
         self.choose(&mut plan, "status", (0..self.names.len()).filter(|column| self.has_statuses(*column)).collect());
         self.choose_line_id(&mut plan);
         // The first rows of a database's table may have no cancellation yet. The state of an address cancels nothing.
@@ -122,29 +117,22 @@ impl TableSample {
             self.choose(plan, "line_id", self.named("itemid"));
         }
         // A column `id` may also be that of the product, or of the order, as it is at Shopify.
-        let product_column = ["item_id", "sku"].iter().find_map(|field| self.index_of(plan.column_of(field)?));
+        let product_column = ["item_id", "sku"].iter().find_map(|field| self.mapped_index(plan, field));
         if let Some(product_column) = product_column
             && !self.has_named("lineitemname lineitemquantity")
         {
             let mut ids = self.named("id");
-            ids.retain(|column| self.change_mapper.is_some() || self.determines(*column, product_column));
+            let has_one_product =
+                |id: usize| self.combination_count([id, product_column]) == self.combination_count([id]);
+            ids.retain(|column| self.change_mapper.is_some() || has_one_product(*column));
             self.choose(plan, "line_id", ids);
         }
-    }
-
-    /// Returns true if all rows that agree in `key_column` also agree in `other_column`.
-    fn determines(&self, key_column: usize, other_column: usize) -> bool {
-        let mut first_by_key = HashMap::new();
-        self.rows.iter().all(|row| {
-            let other = row.get(other_column);
-            *first_by_key.entry(row.get(key_column)).or_insert(other) == other
-        })
     }
 
     /// Returns true if a column has a few different values, of which one is a usual status.
     fn has_statuses(&self, column: usize) -> bool {
         self.distinct_count(column) <= MAX_STATUS_VALUES
-            && !self.dialect.context_columns.contains(&self.names[column])
+            && !self.is_context(column)
             && self.values(column).any(|cell| usual_meaning(cell).is_some())
     }
 }

@@ -7,19 +7,19 @@ use crate::catalog::Meaning;
 use crate::columns::{ATTRIBUTE_PREFIX, EVENT_FIELDS, FieldSynonyms};
 use crate::convert::is_flag_word;
 use crate::csv::CsvDialect;
-use crate::entities::EntityReadOptions;
 use crate::events::EventDefaults;
 use crate::file::{InputFile, PartitionColumn};
 use crate::item_lists::IMPRESSIONS_FIELD;
 use crate::multi_item::MultiItemFormat;
-use crate::orders::is_order_field;
+use crate::orders::{is_order_field, maps_orders};
 use crate::plausibility::{AlternativeIds, CatalogProbe, DoubtfulReading};
 use crate::reversals::TypeColumn;
 use crate::sql_names::{quote_name, table_name};
 use docent_api::uploads::UploadFormat;
 use docent_types::codec::FieldSince36;
-use std::collections::BTreeMap;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// An id column gives way to a flawless one if it serves fewer than this percentage of the sampled rows. A few bad
 /// rows must not change which ids a nightly import uses.
@@ -108,11 +108,6 @@ impl ReadingPlan {
         CsvDialect { map: self.map.clone(), ..given.clone() }
     }
 
-    /// Returns the options with the plan's map.
-    pub fn entity_options(&self, given: &EntityReadOptions) -> EntityReadOptions {
-        EntityReadOptions { dialect: self.dialect(&given.dialect), ..given.clone() }
-    }
-
     /// Adds the detected type to the defaults.
     pub fn event_defaults(&self, mut given: EventDefaults) -> EventDefaults {
         given.timestamp_parser.formats.extend(self.time_formats.iter().cloned());
@@ -178,14 +173,16 @@ impl TableSample {
         let is_personalize =
             ["USER_ID", "ITEM_ID", "TIMESTAMP", "IMPRESSION"].iter().all(|name| self.index_of(name).is_some());
         let mut lists = self.named("impression impressions");
-        lists.retain(|column| !self.dialect.context_columns.contains(&self.names[*column]));
+        lists.retain(|column| !self.is_context(*column));
         lists.retain(|column| is_personalize || self.values(*column).any(|cell| cell.contains(['|', '['])));
         self.choose(plan, IMPRESSIONS_FIELD, lists);
     }
 
     pub(super) fn choose_event_ids(&self, plan: &mut ReadingPlan) {
         // An empty user id may be a visitor's, so a fuller column is no reason to take another.
-        self.choose_if_unknown(plan, &EVENT_FIELDS, "user_id", names::USER);
+        if !self.has_field(&EVENT_FIELDS, "user_id") {
+            self.choose(plan, "user_id", self.named(names::USER));
+        }
         self.choose_id(plan, &EVENT_FIELDS, "item_id", &[names::ITEM, names::SKU], false);
     }
 
@@ -204,7 +201,7 @@ impl TableSample {
     /// Returns true if the options describe the rows as plain events. They are then not read as orders, whose event ids
     /// differ, so that repeating an earlier import stores nothing twice.
     fn is_described_as_events(&self, defaults: &EventDefaults) -> bool {
-        if self.is_mapped_as_orders() {
+        if maps_orders(&self.given.map) {
             return false;
         }
         let has_ids = self.has_field(&EVENT_FIELDS, "user_id") && self.has_field(&EVENT_FIELDS, "item_id");
@@ -235,12 +232,6 @@ impl TableSample {
 
     pub(super) fn is_available(&self, plan: &ReadingPlan, column: usize) -> bool {
         !self.is_nested(column) && !plan.map.iter().any(|(_, mapped)| self.index_of(mapped) == Some(column))
-    }
-
-    fn choose_if_unknown(&self, plan: &mut ReadingPlan, fields: &[FieldSynonyms], field: &str, names: &str) {
-        if !self.has_field(fields, field) {
-            self.choose(plan, field, self.named(names));
-        }
     }
 
     /// Chooses the id column with the best name, unless it has many gaps or repeats and another has none.
@@ -282,12 +273,8 @@ impl TableSample {
     }
 
     fn usable_id_count(&self, column: usize, must_be_distinct: bool) -> usize {
-        let mut ids: Vec<&str> = self.values(column).filter(|id| !id.starts_with("=\"")).collect();
-        if must_be_distinct {
-            ids.sort_unstable();
-            ids.dedup();
-        }
-        ids.len()
+        let ids = self.values(column).filter(|id| !id.starts_with("=\""));
+        if must_be_distinct { ids.unique().count() } else { ids.count() }
     }
 
     /// Chooses the column of the time by its name or else by its values.
@@ -298,7 +285,7 @@ impl TableSample {
         }
         if synonyms.is_empty() && plan.column_of("timestamp").is_none() && defaults.timestamp_ms.is_none() {
             let mut named = self.named(names::TIME);
-            named.retain(|column| !self.dialect.context_columns.contains(&self.names[*column]));
+            named.retain(|column| !self.is_context(*column));
             self.choose(plan, "timestamp", named);
             if plan.column_of("timestamp").is_none() {
                 self.choose_time_by_values(plan);
@@ -313,13 +300,8 @@ impl TableSample {
     }
 
     fn choose_time_by_values(&self, plan: &mut ReadingPlan) {
-        let mut dates: Vec<usize> = (0..self.names.len()).collect();
-        dates.retain(|&column| {
-            self.has_only_dates(column)
-                && self.is_available(plan, column)
-                && !self.dialect.context_columns.contains(&self.names[column])
-                && !names::OTHER_DATES.split(' ').any(|part| self.simple_names[column].contains(part))
-        });
+        let mut dates = self.date_columns();
+        dates.retain(|&column| self.is_available(plan, column) && !self.is_context(column));
         match dates[..] {
             [] => {}
             [column] => {

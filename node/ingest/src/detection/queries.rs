@@ -58,7 +58,7 @@ struct ForeignKey {
 }
 
 impl TableSample {
-    fn mapped_index(&self, plan: &ReadingPlan, field: &str) -> Option<usize> {
+    pub(super) fn mapped_index(&self, plan: &ReadingPlan, field: &str) -> Option<usize> {
         self.index_of(plan.column_of(field)?)
     }
 
@@ -66,7 +66,7 @@ impl TableSample {
         self.mapped_index(&self.choose_order_columns(self.given.clone()), field)
     }
 
-    fn item_columns(&self) -> Vec<usize> {
+    pub(super) fn item_columns(&self) -> Vec<usize> {
         [self.synonyms_of(&EVENT_FIELDS, "item_id"), self.named(names::ITEM), self.named(names::SKU)].concat()
     }
 
@@ -89,16 +89,17 @@ impl TableSample {
     }
 
     fn time_column(&self) -> Option<usize> {
-        let mut dates: Vec<usize> = (0..self.names.len()).filter(|column| self.has_only_dates(*column)).collect();
-        dates.retain(|column| !names::OTHER_DATES.split(' ').any(|part| self.simple_names[*column].contains(part)));
-        [self.named(names::TIME), self.synonyms_of(&EVENT_FIELDS, "timestamp"), dates].concat().first().copied()
+        [self.named(names::TIME), self.synonyms_of(&EVENT_FIELDS, "timestamp"), self.date_columns()]
+            .concat()
+            .first()
+            .copied()
     }
 
     fn has_user_column(&self) -> bool {
         self.order_column("user_id").is_some()
     }
 
-    fn has_title_column(&self) -> bool {
+    pub(super) fn has_title_column(&self) -> bool {
         self.has_field(&ITEM_FIELDS, "title") || self.has_named(names::TITLE)
     }
 

@@ -6,13 +6,14 @@ use crate::columns::{self, FieldSynonyms};
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
+use crate::json::JsonObject;
 use crate::names::simplify;
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::reject_json_document;
 use crate::sql_names::quote_name;
 use crate::table::{TableReader, is_missing};
 use docent_api::uploads::UploadFormat;
-use std::collections::HashSet;
+use itertools::Itertools;
 
 /// The limits of a sample. It must fit into the first chunk of an upload, so that the command takes the same one.
 const MAX_SAMPLE_ROWS: usize = 200;
@@ -31,7 +32,7 @@ pub struct TableSample {
     pub(super) names: Vec<String>,
     pub(super) simple_names: Vec<String>,
     spelled_names: Vec<String>,
-    pub(super) rows: Vec<Vec<String>>,
+    pub(crate) rows: Vec<Vec<String>>,
     /// Set if the rows were taken out of change records, which is done only for order lines.
     pub(super) change_mapper: Option<ObjectMapper>,
 }
@@ -116,6 +117,11 @@ impl TableSample {
         &self.names
     }
 
+    /// Returns an object that has the columns as its keys.
+    pub(crate) fn keys(&self) -> JsonObject {
+        self.names.iter().map(|name| (name.clone(), serde_json::Value::Null)).collect()
+    }
+
     /// Returns a column's name as a query over the file writes it.
     pub(super) fn quoted(&self, column: usize) -> String {
         if self.dialect.has_header { quote_name(&self.names[column]) } else { format!("column{}", column + 1) }
@@ -129,15 +135,8 @@ impl TableSample {
 
     /// Returns the columns that have one of the names in a list of [`super::names`], the best first.
     pub(super) fn named(&self, names: &str) -> Vec<usize> {
-        let mut columns = Vec::new();
-        for forms in [&self.simple_names, &self.spelled_names] {
-            for column in names.split(' ').filter_map(|wanted| forms.iter().position(|name| name == wanted)) {
-                if !columns.contains(&column) {
-                    columns.push(column);
-                }
-            }
-        }
-        columns
+        let forms = [&self.simple_names, &self.spelled_names].into_iter().cartesian_product(names.split(' '));
+        forms.filter_map(|(forms, wanted)| forms.iter().position(|name| name == wanted)).unique().collect()
     }
 
     pub(super) fn has_named(&self, names: &str) -> bool {
@@ -162,7 +161,17 @@ impl TableSample {
     }
 
     pub(super) fn distinct_count(&self, column: usize) -> usize {
-        self.values(column).collect::<HashSet<_>>().len()
+        self.values(column).unique().count()
+    }
+
+    /// Returns the number of different combinations that the rows have in some columns.
+    pub(super) fn combination_count<const N: usize>(&self, columns: [usize; N]) -> usize {
+        self.rows.iter().map(|row| columns.map(|column| row.get(column))).unique().count()
+    }
+
+    /// Returns true if the user keeps a column as the context of events.
+    pub(super) fn is_context(&self, column: usize) -> bool {
+        self.dialect.context_columns.contains(&self.names[column])
     }
 
     /// Returns true if a key of JSON objects holds lists or further objects.

@@ -9,7 +9,7 @@ use crate::entities::CONTENT_FIELDS;
 use crate::numbers::parse_price;
 use crate::plausibility::{CatalogProbe, ReadingCorrection, SuspectedStores};
 use docent_types::store_row::STORE_CODE;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 
 pub(super) const STORE_FIELD: &str = "attributes.store_code";
 
@@ -96,9 +96,9 @@ impl TableSample {
             return None;
         }
         candidates.iter().copied().find(|&column| {
-            let pairs: HashSet<_> = self.rows.iter().map(|row| (row.get(id_column), row.get(column))).collect();
+            let pair_count = self.combination_count([id_column, column]);
             let recurs = 3 * self.distinct_count(column) <= 2 * row_count;
-            recurs && 20 * pairs.len() >= 19 * row_count && self.may_have_store_codes(column)
+            recurs && 20 * pair_count >= 19 * row_count && self.may_have_store_codes(column)
         })
     }
 

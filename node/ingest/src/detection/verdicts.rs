@@ -12,7 +12,8 @@ use crate::messages::shorten_quote;
 use crate::outcome::parse_outcome;
 use crate::plausibility::{DoubtfulReading, ReadingCorrection};
 use crate::sql_names::{quote_name, quote_text, table_name};
-use std::collections::{BTreeMap, HashSet};
+use itertools::Itertools;
+use std::collections::BTreeMap;
 
 /// A value that is rarer than this changes few lists, and makes the test unreliable.
 const MIN_VALUE_SHARE: f64 = 0.03;
@@ -59,11 +60,7 @@ impl TableSample {
         if self.has_yes_and_no(column) {
             return Some(self.doubt_column(column, "outcome", finding));
         }
-        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-        for cell in self.values(column) {
-            *counts.entry(cell).or_default() += 1;
-        }
-        let (commoner, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+        let (commoner, _) = self.values(column).counts().into_iter().max_by_key(|(value, count)| (*count, *value))?;
         let name = &self.names[column];
         let reason = format!(
             "the column {} {finding}; the correction guesses that {:?} is the like, so check that",
@@ -96,13 +93,9 @@ impl TableSample {
         {
             return false;
         }
-        let mut seen_pairs = HashSet::new();
         let mut counts_by_item: BTreeMap<Option<&String>, ValueCounts> = BTreeMap::new();
-        for row in &self.rows {
-            // A user who repeats an item in the same circumstances would look like several who agree.
-            if !seen_pairs.insert((row.get(user_column), row.get(item_column))) {
-                continue;
-            }
+        // A user who repeats an item in the same circumstances would look like several who agree.
+        for row in self.rows.iter().unique_by(|&row| (row.get(user_column), row.get(item_column))) {
             let counts = counts_by_item.entry(row.get(item_column)).or_default();
             counts.users += 1.0;
             if row.get(column).is_some_and(|cell| cell.trim() == first_value) {

@@ -13,6 +13,7 @@ use crate::detection::ReadingPlan;
 use crate::error::Result;
 use crate::json::{self, JsonObject};
 use crate::messages::shorten_quote;
+use crate::names;
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::ObjectReader;
 use crate::parquet::unreadable_reason;
@@ -46,7 +47,7 @@ impl<T> ObjectRows<T> {
 impl<T: ReadableEntity> EntityRowReader for ObjectRows<T> {
     fn next_row(&mut self) -> Result<Option<EntityRow>> {
         let Some(SourceRow { line, record }) = self.objects.next_object()? else { return Ok(None) };
-        Ok(Some(EntityRow::new(line, record.and_then(|object| self.mapper.read_values::<T>(object)))))
+        Ok(Some(EntityRow::new(line, record.and_then(|object| self.mapper.read_values::<T>(object, None)))))
     }
 }
 
@@ -62,7 +63,7 @@ impl ObjectMapper {
     }
 
     fn read_alone<T: ReadableEntity>(&self, object: JsonObject) -> Result<EntityUpdate<T>, RejectReason> {
-        T::build(self.read_values::<T>(object)?, &mut self.entity_builder(CollectionAttributes::default()))
+        T::build(self.read_values::<T>(object, None)?, &mut self.entity_builder(CollectionAttributes::default()))
     }
 
     /// Returns the builder for records of which there is no sample.
@@ -73,15 +74,26 @@ impl ObjectMapper {
     }
 
     /// Separates an object, or the row of a change record, into fields and attributes.
-    pub(crate) fn read_values<T: ReadableEntity>(&self, object: JsonObject) -> Result<EntityValues, RejectReason> {
+    ///
+    /// A stream passes its `collection`, because no sample has chosen its columns. The title and the categories are
+    /// then also found under their rarer names, except those that the collection has as attributes.
+    pub(crate) fn read_values<T: ReadableEntity>(
+        &self,
+        object: JsonObject,
+        collection: Option<&CollectionAttributes>,
+    ) -> Result<EntityValues, RejectReason> {
         if !is_change_record(&object) {
-            return self.read_row::<T>(object);
+            return self.read_row::<T>(object, collection);
         }
         let change = change_records::read_row(&object, self)?;
-        Ok(EntityValues { is_deleted: change.is_deleted, ..change.mapper.read_row::<T>(change.row)? })
+        Ok(EntityValues { is_deleted: change.is_deleted, ..change.mapper.read_row::<T>(change.row, collection)? })
     }
 
-    fn read_row<T: ReadableEntity>(&self, object: JsonObject) -> Result<EntityValues, RejectReason> {
+    fn read_row<T: ReadableEntity>(
+        &self,
+        object: JsonObject,
+        collection: Option<&CollectionAttributes>,
+    ) -> Result<EntityValues, RejectReason> {
         let mapped = self.map_fields(object, T::FIELDS, T::EXPORT_KEYS)?;
         let published_key = mapped.source_key("published").map(str::to_owned);
         let (mut fields, mut unmapped) = (mapped.fields, mapped.unmapped);
@@ -106,6 +118,18 @@ impl ObjectMapper {
         if T::NOUN == "item" && !CONTENT_FIELDS.iter().any(|field| fields.contains_key(*field)) {
             let code = unmapped.remove(STORE_CODE).map(|code| json::attribute_text(&code).unwrap_or_default());
             values.store_code = code.or_else(|| self.is_mapped("attributes.store_code").then(String::new));
+        }
+        if let Some(collection) = collection.filter(|_| T::NOUN == "item" && values.store_code.is_none()) {
+            for (field, usual_names) in [("title", names::TITLE), ("categories", names::CATEGORY)] {
+                if fields.contains_key(field) || self.is_mapped(field) {
+                    continue;
+                }
+                let keys = unmapped.iter().filter(|(key, value)| !collection.has(key) && !value.is_object());
+                let keys: BTreeMap<String, String> =
+                    keys.map(|(key, _)| (names::spell_out(key), key.clone())).collect();
+                let best = usual_names.split(' ').find_map(|name| keys.get(name));
+                fields.extend(best.and_then(|key| unmapped.remove(key)).map(|value| (field.to_owned(), value)));
+            }
         }
 
         let mut nested = Vec::new();

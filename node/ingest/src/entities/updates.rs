@@ -2,7 +2,7 @@
 
 use super::{AttributeValues, EntityReadOptions, EntityValues, Origin};
 use crate::catalog::status::{NOT_ON_OFFER_EXPIRY_MS, is_on_offer};
-use crate::catalog::{CatalogCleaner, Meaning};
+use crate::catalog::{CatalogCleaner, CollectionAttributes, Meaning};
 use crate::change_records::{self, LEFT_CATALOG_EXPIRY_MS};
 use crate::columns::{FieldSynonyms, ITEM_FIELDS, USER_FIELDS};
 use crate::consent_columns::extract_choices;
@@ -57,6 +57,10 @@ impl<T: ReadableEntity> EntityBuilder<T> {
         let time_parsers = TIME_FIELDS.map(|_| options.timestamp_parser.clone());
         let cleaner = CatalogCleaner::new(&options.collection, plan, warnings.clone());
         EntityBuilder { time_parsers, cleaner, warnings, entity: PhantomData }
+    }
+
+    pub(crate) fn collection(&self) -> &CollectionAttributes {
+        &self.cleaner.namer.collection
     }
 
     /// Replaces the parser of each time by the one that `settle` returns for its field.

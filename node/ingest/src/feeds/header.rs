@@ -129,14 +129,12 @@ pub(super) fn check_map(map: &[(String, String)]) -> Result<()> {
 }
 
 fn mappable_field(name: &str, column: &str) -> Result<FeedField> {
-    match MAPPABLE_FIELDS.iter().find(|(mappable, _)| *mappable == name) {
-        Some((_, field)) => Ok(*field),
-        None => {
-            let names = MAPPABLE_FIELDS.map(|(name, _)| name).join(", ");
-            Err(IngestError::invalid_options(format!("--map {name}={column}: a shop's feed has no field {name:?}"))
-                .with_hint(format!("its fields are {names}; --format plain reads it as an ordinary table")))
-        }
-    }
+    let field = MAPPABLE_FIELDS.into_iter().find(|(mappable, _)| *mappable == name);
+    field.map(|(_, field)| field).ok_or_else(|| {
+        let names = MAPPABLE_FIELDS.map(|(name, _)| name).join(", ");
+        IngestError::invalid_options(format!("--map {name}={column}: a shop's feed has no field {name:?}"))
+            .with_hint(format!("its fields are {names}; --format plain reads it as an ordinary table"))
+    })
 }
 
 /// The columns of one option, such as the size.
@@ -160,6 +158,8 @@ pub(super) struct FeedColumns {
     pub(super) store_quantities: Range<usize>,
     /// Whether the column of the categories is the format's own, and thus has its syntax.
     pub(super) has_own_categories: bool,
+    /// Partition columns are appended to each row, and would be in the wrong place in a short one.
+    pub(super) has_partition: bool,
     /// The separators of the columns of amounts, by index.
     pub(super) number_formats: BTreeMap<usize, NumberFormat>,
     pub(super) notes: Vec<String>,

@@ -10,8 +10,8 @@ use crate::messages::shorten_quote;
 use crate::names::SHARED_ATTRIBUTES;
 use crate::row::RejectReason;
 use docent_types::schema::attribute::TAG_SEPARATOR;
+use itertools::Itertools;
 use serde_json::Value;
-use std::collections::BTreeMap;
 
 /// The attribute that ties variants together, unless the schema names another.
 const DEFAULT_PRODUCT_ATTRIBUTE: &str = "product";
@@ -179,39 +179,26 @@ impl RowReader<'_> {
         let syntax = if self.context.format.has_backslash_escapes { ListSyntax::Commas } else { ListSyntax::Single };
         for option in &self.columns.options {
             let label = header::cell_text(&named[option.name]);
-            let mut values: Vec<String> = Vec::new();
-            for value in variants.iter().flat_map(|cells| split_list(header::cell_text(&cells[option.value]), syntax)) {
-                // Shopify gives this option to a product without variants.
-                let is_placeholder = label == "Title" && value == "Default Title";
-                if !is_placeholder && values.len() < MAX_LIST_VALUES && !values.contains(&value) {
-                    values.push(value);
-                }
-            }
-            self.set_option(offer, label, &values);
+            let values = variants.iter().flat_map(|cells| split_list(header::cell_text(&cells[option.value]), syntax));
+            // Shopify gives this option to a product without variants.
+            self.set_option(offer, label, values.filter(|value| label != "Title" || value != "Default Title"));
         }
     }
 
     /// Sets an attribute for each name among the `(name, value)` pairs, to all of its values.
     pub(super) fn set_named_values(self, offer: &mut Offer, pairs: Vec<(String, String)>) {
-        let mut values_by_name: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (name, value) in pairs {
-            let value = docent_markup::to_text(value.trim()).into_owned();
-            let values = values_by_name.entry(name).or_default();
-            if !value.is_empty() && values.len() < MAX_LIST_VALUES && !values.contains(&value) {
-                values.push(value);
-            }
-        }
-        for (name, values) in values_by_name {
-            self.set_option(offer, &name, &values);
+        for (name, values) in pairs.into_iter().into_group_map().into_iter().sorted() {
+            self.set_option(offer, &name, values.iter().map(|value| docent_markup::to_text(value.trim()).into_owned()));
         }
     }
 
-    fn set_option(self, offer: &mut Offer, label: &str, values: &[String]) {
+    fn set_option(self, offer: &mut Offer, label: &str, values: impl Iterator<Item = String>) {
         let name = attribute_name(label);
+        let tags = join_tags(values.filter(|value| !value.is_empty()).unique().take(MAX_LIST_VALUES));
         if name == self.product_attribute() || SHARED_ATTRIBUTES.split(' ').any(|shared| shared == name) {
-            offer.set(&format!("option_{name}"), &join_tags(values));
+            offer.set(&format!("option_{name}"), &tags);
         } else if !name.is_empty() {
-            offer.set(&name, &join_tags(values));
+            offer.set(&name, &tags);
         }
     }
 
@@ -283,7 +270,6 @@ fn split_features(cell: &str) -> Vec<(String, String)> {
     features
 }
 
-fn join_tags(tags: &[String]) -> String {
-    let tags: Vec<String> = tags.iter().map(|tag| tag.replace(TAG_SEPARATOR, "/")).collect();
-    tags.join(&TAG_SEPARATOR.to_string())
+fn join_tags(tags: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    tags.into_iter().map(|tag| tag.as_ref().replace(TAG_SEPARATOR, "/")).join(&TAG_SEPARATOR.to_string())
 }

@@ -471,3 +471,10 @@ fn content_is_found_under_the_names_of_other_exporters() {
         assert_eq!(feed.item("12").categories, ["Kitchen", "Gifts"]);
     }
 }
+
+#[test]
+fn an_xml_item_has_its_line_whatever_markup_spans_the_lines_before_it() {
+    let document = "<?xml version='1.0'?>\n<!-- a\nb -->\n<rss\n><item><id>a</id\n><title><![CDATA[x\ny]]></title><b\n/>\
+        </item>\n<item><id>b</id></item></rss>";
+    assert_eq!(Vec::from_iter(read(document).rows.iter().map(|row| row.line)), [5, 9]);
+}

@@ -110,12 +110,8 @@ impl ProductRows {
         let titled_row = self.rows.iter().find(|(_, cells)| has_title(cells));
         let Some((line, product_cells)) = titled_row.or(self.rows.first()) else { return Vec::new() };
         let content = self.read_content(reader, product_cells);
-        let mut variants: Vec<(u64, &[String])> = Vec::new();
-        for (variant_line, cells) in &self.rows {
-            if is_variant_row(reader.columns, cells) {
-                variants.push((*variant_line, cells));
-            }
-        }
+        let rows = self.rows.iter().map(|(line, cells)| (*line, cells.as_slice()));
+        let mut variants: Vec<_> = rows.filter(|(_, cells)| is_variant_row(reader.columns, cells)).collect();
         if variants.is_empty() {
             variants.push((*line, product_cells));
         }

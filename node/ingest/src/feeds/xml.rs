@@ -13,7 +13,7 @@ use quick_xml::NsReader;
 use quick_xml::escape::resolve_xml_entity;
 use quick_xml::events::{BytesRef, BytesStart, Event};
 use quick_xml::name::ResolveResult;
-use std::io::{BufRead, Read};
+use std::io::{BufRead, Read, Take};
 
 /// The limit on one tag, text or comment, and on the texts of one item together.
 const MAX_PIECE_BYTES: usize = 4 << 20;
@@ -60,41 +60,6 @@ fn declared_encoding(head: &str) -> Option<&'static Encoding> {
     let Ok(Event::Decl(declaration)) = quick_xml::Reader::from_str(head).read_event() else { return None };
     let encoding = Encoding::for_label(&declaration.encoding()?.ok()?)?;
     encoding.is_ascii_compatible().then_some(encoding)
-}
-
-/// The text of a document. It counts lines, and fails once one piece of markup has used up `remaining_bytes`.
-struct BoundedText {
-    text: Box<dyn BufRead + Send>,
-    remaining_bytes: usize,
-    line: u64,
-}
-
-impl Read for BoundedText {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let length = self.fill_buf()?.read(buffer)?;
-        self.consume(length);
-        Ok(length)
-    }
-}
-
-impl BufRead for BoundedText {
-    fn fill_buf(&mut self) -> std::io::Result<&[u8]> {
-        if self.remaining_bytes == 0 {
-            return Err(std::io::Error::other(format!("a tag or a text is longer than {MAX_PIECE_BYTES} bytes")));
-        }
-        self.text.fill_buf()
-    }
-
-    fn consume(&mut self, length: usize) {
-        // The bytes that are consumed are in the buffer, so this reads nothing.
-        if length > 0
-            && let Ok(buffer) = self.text.fill_buf()
-        {
-            self.line += buffer.iter().take(length).filter(|byte| **byte == b'\n').count() as u64;
-        }
-        self.remaining_bytes = self.remaining_bytes.saturating_sub(length);
-        self.text.consume(length);
-    }
 }
 
 /// A child element of an item.
@@ -202,7 +167,9 @@ impl OpenItem {
 /// The items of one document.
 pub(super) struct XmlItems {
     name: String,
-    reader: NsReader<BoundedText>,
+    reader: NsReader<Take<Box<dyn BufRead + Send>>>,
+    /// The line on which the next piece of markup starts.
+    line: u64,
     /// The number of open elements.
     depth: usize,
     has_root: bool,
@@ -214,11 +181,11 @@ impl XmlItems {
     pub(super) fn open(input: &InputFile, warnings: ImportWarnings) -> Result<XmlItems> {
         let encoding = input.encoding().or(declared_encoding(&read_head(input)?));
         let text = input.clone().with_encoding(encoding).lines()?.into_text();
-        let mut reader = NsReader::from_reader(BoundedText { text, remaining_bytes: MAX_PIECE_BYTES, line: 1 });
+        let mut reader = NsReader::from_reader(text.take(MAX_PIECE_BYTES as u64));
         reader.config_mut().expand_empty_elements = true;
         // Feeds that templates have written often have a bare `&` in their links.
         reader.config_mut().allow_dangling_amp = true;
-        Ok(XmlItems { name: input.name().to_owned(), reader, depth: 0, has_root: false, warnings })
+        Ok(XmlItems { name: input.name().to_owned(), reader, line: 1, depth: 0, has_root: false, warnings })
     }
 
     /// Returns the next item, with the line on which it starts.
@@ -230,19 +197,25 @@ impl XmlItems {
         let mut item: Option<OpenItem> = None;
         loop {
             buffer.clear();
-            self.reader.get_mut().remaining_bytes = MAX_PIECE_BYTES;
-            let line = self.reader.get_mut().line;
-            let (namespace, event) = match self.reader.read_resolved_event_into(&mut buffer) {
-                Ok(resolved) => resolved,
-                Err(error) => return Err(malformed(&self.name, line, &error.to_string())),
-            };
+            let line = self.line;
+            self.reader.get_mut().set_limit(MAX_PIECE_BYTES as u64);
+            let event = self.reader.read_event_into(&mut buffer).map(Event::into_owned);
+            if self.reader.get_mut().limit() == 0 {
+                return Err(malformed(
+                    &self.name,
+                    line,
+                    &format!("a tag or a text is longer than {MAX_PIECE_BYTES} bytes"),
+                ));
+            }
+            let event = event.map_err(|error| malformed(&self.name, line, &error.to_string()))?;
+            self.line += memchr::memchr_iter(b'\n', &buffer).count() as u64;
             match (event, &mut item) {
                 (Event::Start(_), _) if self.depth == MAX_DEPTH => {
                     return Err(malformed(&self.name, line, &format!("more than {MAX_DEPTH} elements are nested")));
                 }
                 (Event::Start(tag), Some(item)) => {
                     self.depth += 1;
-                    item.start_element(self.depth, &namespace, &tag);
+                    item.start_element(self.depth, &self.reader.resolver().resolve_element(tag.name()).0, &tag);
                 }
                 (Event::Start(tag), None) => item = self.start_outer_element(&tag, line)?,
                 (Event::End(_), _) => {

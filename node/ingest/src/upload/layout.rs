@@ -5,19 +5,17 @@ use crate::catalog::CollectionAttributes;
 use crate::column_formats::{SettledFormats, UploadFormats};
 use crate::columns::{self, ColumnMapping, FieldSynonyms};
 use crate::csv::CsvDialect;
-use crate::detection::ReadingPlan;
+use crate::detection::{ReadingPlan, TableSample};
 use crate::entities::{EntityReadOptions, ReadableEntity};
 use crate::events::EventDefaults;
 use crate::feeds::FeedOptions;
 use crate::file::{self, InputFile};
 use crate::item_lists::CSV_EVENT_FIELDS;
-use crate::json::JsonObject;
 use crate::messages::shorten_quote;
 use crate::multi_item::MultiItemFormat;
 use crate::object_mapper::ObjectMapper;
 use crate::orders::ORDER_FIELDS;
 use crate::records::{self, QuoteStyle, TableStart};
-use crate::table::TableReader;
 use crate::time::{self, TimestampParser, TimestampUnit};
 use crate::{IngestError, folders, ga4, nested};
 use bytes::Bytes;
@@ -31,7 +29,6 @@ use docent_types::schema::{RATING, Schema};
 use docent_types::{Error, Result, codec, event};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The limit on all options together, which every cursor repeats.
@@ -40,8 +37,6 @@ const MAX_OPTIONS_BYTES: usize = 16 << 10;
 const MAX_LISTED_COLUMNS: usize = 200;
 /// The number of values that a preview shows of each column.
 const EXAMPLE_COUNT: usize = 3;
-/// The number of rows from which the examples and the keys of JSON objects are taken. Later ones may have other keys.
-const SAMPLED_ROWS: usize = 100;
 
 /// The files of MovieLens, which are recognized by their headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -277,91 +272,54 @@ fn fields_of_kind(kind: ImportKind, plan: &ReadingPlan) -> (&'static [FieldSynon
     }
 }
 
-/// The columns of a file with their first values. The keys of JSON objects count as columns.
-#[derive(Default)]
-pub(super) struct FileColumns {
-    /// Without a header, these are the columns' numbers.
-    pub(super) names: Vec<String>,
-    /// The first values of the columns that a preview lists.
-    examples: Vec<Vec<String>>,
-}
-
-impl FileColumns {
-    /// Reads the columns from the start of the file.
-    ///
-    /// # Errors
-    /// The header cannot be read.
-    pub(super) fn read(layout: &UploadLayout, input: &InputFile) -> Result<FileColumns, IngestError> {
-        let mut table = TableReader::open(input, &layout.dialect(), layout.format)?;
-        let mut examples = vec![Vec::new(); MAX_LISTED_COLUMNS];
-        for _ in 0..SAMPLED_ROWS {
-            let Ok(Some(row)) = table.next_row() else { break };
-            for (cell, examples) in row.record.iter().flatten().zip(&mut examples) {
-                if examples.len() < EXAMPLE_COUNT && !cell.is_empty() {
-                    examples.push(shorten_quote(cell));
-                }
-            }
-        }
-        Ok(FileColumns { names: table.names, examples })
-    }
-
+impl UploadLayout {
     /// Recognizes a file of MovieLens, unless the options say to read it in another way.
-    pub(super) fn movielens_file(&self, layout: &UploadLayout) -> Option<MovieLensFile> {
-        let has_default_dialect = layout.has_header()
-            && layout.delimiter == ","
-            && layout.quote_style() == QuoteStyle::Doubled
-            && layout.options.map.is_empty();
-        MovieLensFile::from_header(&self.names).filter(|_| has_default_dialect)
-    }
-
-    fn is_ga4_export(&self, layout: &UploadLayout) -> bool {
-        layout.format == UploadFormat::Jsonl && ga4::is_export_row(&self.to_object(), &layout.dialect().map)
-    }
-
-    /// Returns an object that has the columns as its keys.
-    fn to_object(&self) -> JsonObject {
-        self.names.iter().map(|name| (name.clone(), Value::Null)).collect()
+    pub(super) fn recognize_movielens(&self, sample: &TableSample) -> Option<MovieLensFile> {
+        let has_default_dialect =
+            self.has_header() && self.delimiter == "," && self.quote_style() == QuoteStyle::Doubled;
+        MovieLensFile::from_header(sample.column_names()).filter(|_| has_default_dialect && self.options.map.is_empty())
     }
 
     /// Lists the fields of `kind`, each with the column that it is read from.
     ///
     /// # Errors
     /// The options map a field or a column that does not exist.
-    pub(super) fn map_fields(&self, layout: &UploadLayout, kind: ImportKind) -> Result<Vec<PreviewField>, IngestError> {
-        let (fields, _) = fields_of_kind(kind, &layout.plan);
-        let map = layout.dialect().map;
+    pub(super) fn map_fields(&self, sample: &TableSample, kind: ImportKind) -> Result<Vec<PreviewField>, IngestError> {
+        let (fields, _) = fields_of_kind(kind, &self.plan);
+        let map = self.dialect().map;
         let mut column_by_field = BTreeMap::new();
-        if layout.plan.has_orders() && layout.format == UploadFormat::Jsonl {
+        if self.plan.has_orders() && self.format == UploadFormat::Jsonl {
             column_by_field.extend(map);
-        } else if layout.format == UploadFormat::Csv {
-            let mapping = ColumnMapping::from_header(&layout.file.name, &self.names, fields, &[], &map)?;
+        } else if self.format == UploadFormat::Csv {
+            let mapping = ColumnMapping::from_header(&self.file.name, sample.column_names(), fields, &[], &map)?;
             for (field, _) in fields {
                 column_by_field.extend(mapping.column_name(field).map(|name| ((*field).to_owned(), name.to_owned())));
             }
-        } else if kind == ImportKind::Events && self.is_ga4_export(layout) {
+        } else if kind == ImportKind::Events && sample.is_ga4_export() {
             columns::check_map(&map, fields)?;
             column_by_field.extend(ga4::FIELD_KEYS.map(|(field, key)| (field.to_owned(), key.to_owned())));
             column_by_field.extend(map);
         } else {
             columns::check_map(&map, fields)?;
-            let object = self.to_object();
             column_by_field.extend(map.iter().cloned());
-            column_by_field.extend(ObjectMapper { map, ..ObjectMapper::default() }.source_keys(object, fields));
+            column_by_field.extend(ObjectMapper { map, ..ObjectMapper::default() }.source_keys(sample.keys(), fields));
         }
-        Ok(list_fields(kind, &layout.plan, column_by_field))
+        Ok(list_fields(kind, &self.plan, column_by_field))
     }
 
     /// Says what becomes of each column, given the columns of the fields.
-    pub(super) fn describe(
+    pub(super) fn describe_columns(
         &self,
-        layout: &UploadLayout,
+        sample: &TableSample,
         kind: Option<ImportKind>,
         fields: &[PreviewField],
     ) -> Vec<PreviewColumn> {
         let mut described = Vec::new();
-        for (name, examples) in self.names.iter().zip(&self.examples) {
+        for (index, name) in sample.column_names().iter().enumerate().take(MAX_LISTED_COLUMNS) {
+            let constants = self.plan.constants.iter().filter(|(constant, _)| constant == name).map(|(_, value)| value);
+            let cells = sample.rows.iter().filter_map(|row| row.get(index)).chain(constants);
             let is_source_of = |field: &&PreviewField| {
-                field.column.as_ref().is_some_and(|column| match layout.format {
+                field.column.as_ref().is_some_and(|column| match self.format {
                     UploadFormat::Csv => column == name,
                     UploadFormat::Jsonl => nested::starts_with_key(column, name),
                 })
@@ -369,9 +327,13 @@ impl FileColumns {
             let field = fields.iter().find(is_source_of);
             described.push(PreviewColumn {
                 name: name.clone(),
-                usage: if field.is_some() { ColumnUsage::Field } else { usage_of_unmapped(name, layout, kind) },
+                usage: if field.is_some() { ColumnUsage::Field } else { usage_of_unmapped(name, self, kind) },
                 field: field.map(|field| field.name.clone()),
-                examples: examples.clone(),
+                examples: cells
+                    .filter(|cell| !cell.is_empty())
+                    .take(EXAMPLE_COUNT)
+                    .map(|cell| shorten_quote(cell))
+                    .collect(),
             });
         }
         described

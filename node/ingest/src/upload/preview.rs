@@ -1,7 +1,7 @@
 //! Samples the first rows of an upload, to show how it would be imported and to fix the formats of its attributes.
 
 use super::chunk::{self, RowLimits};
-use super::layout::{self, FileColumns, MovieLensFile, UploadLayout};
+use super::layout::{self, MovieLensFile, UploadLayout};
 use super::reader::{OrderChunk, UploadReader, UploadRows, UploadSource, check_chunk_length};
 use super::{to_api_error, whole_file};
 use crate::attributes::{PREVIEW_RECORDS, describe_attribute_types, describe_missing_content};
@@ -10,7 +10,7 @@ use crate::columns::PROPERTY_FIELDS;
 use crate::convert::{AttributeConverter, AttributeFormats};
 use crate::detection::{FileContent, TableSample};
 use crate::error::IngestError;
-use crate::feeds;
+use crate::feeds::{self, DetectedFeed};
 use crate::file::InputFile;
 use crate::messages::pluralize;
 use crate::orders::{CatalogMatcher, OrderRowSource, ReadOrder};
@@ -35,6 +35,7 @@ use docent_types::item::ItemState;
 use docent_types::schema::{EventType, HidePolicy, Schema};
 use docent_types::user::User;
 use docent_types::{Result, event};
+use itertools::Itertools;
 use std::collections::BTreeMap;
 
 /// The numbers of rows, rejected rows and event types that a preview shows.
@@ -133,7 +134,15 @@ pub fn inspect_upload(
     layout.collection =
         Some(collection.with_declared(&schema.attributes.items)).filter(|known| *known != Default::default());
     let input = layout.head_input(&head).map_err(to_api_error)?;
-    let preview = empty_preview(&layout);
+    let preview = ImportPreview {
+        kind: layout.options.kind,
+        content: layout.options.kind.map(ImportKind::plain_content),
+        format: layout.format,
+        delimiter: (layout.format == UploadFormat::Csv).then(|| layout.delimiter.clone()),
+        encoding: layout.encoding().name().to_owned(),
+        has_header: layout.has_header(),
+        ..ImportPreview::default()
+    };
     let mut builder = PreviewBuilder {
         layout,
         head,
@@ -197,36 +206,6 @@ pub fn inspect_upload(
     Ok(inspected)
 }
 
-fn empty_preview(layout: &UploadLayout) -> ImportPreview {
-    ImportPreview {
-        kind: layout.options.kind,
-        content: layout.options.kind.map(ImportKind::plain_content),
-        format: layout.format,
-        delimiter: (layout.format == UploadFormat::Csv).then(|| layout.delimiter.clone()),
-        encoding: layout.encoding().name().to_owned(),
-        has_header: layout.has_header(),
-        parts: Vec::new(),
-        part: None,
-        dataset: None,
-        skip_reason: None,
-        problem: None,
-        is_doubtful: false,
-        columns: Vec::new(),
-        fields: Vec::new(),
-        events: Vec::new(),
-        items: Vec::new(),
-        users: Vec::new(),
-        sampled_rows: 0,
-        rejected_rows: 0,
-        estimated_rows: 0,
-        rejected: Vec::new(),
-        event_types: Vec::new(),
-        notes: Vec::new(),
-        warnings: Vec::new(),
-        orders: None,
-    }
-}
-
 /// Fills in a preview step by step, so that it shows what was learned before a step failed.
 struct PreviewBuilder<'a> {
     layout: UploadLayout,
@@ -274,30 +253,30 @@ impl PreviewBuilder<'_> {
 
     /// Adds the columns and their mapping to the preview, and returns the kind of the rows.
     fn map_columns(&mut self) -> Result<ImportKind, IngestError> {
-        if feeds::detect(&self.input, &self.layout.dialect())?.is_some_and(|feed| feed.is_xml) {
+        let feed = feeds::detect(&self.input, &self.layout.dialect())?;
+        if feed.is_some_and(|feed| feed.is_xml) {
             return self.plan_xml();
         }
-        let columns = FileColumns::read(&self.layout, &self.input)?;
-        self.column_count = columns.names.len();
-        self.layout.movielens_file = columns.movielens_file(&self.layout);
+        let sample = TableSample::read(&self.input, &self.layout.dialect(), self.layout.format)?;
+        self.column_count = sample.column_names().len();
+        self.layout.movielens_file = self.layout.recognize_movielens(&sample);
         self.preview.skip_reason = self.layout.movielens_file.and_then(MovieLensFile::skip_reason).map(str::to_owned);
         if self.layout.movielens_file.is_some() && self.preview.skip_reason.is_none() {
             self.preview.dataset = Some("movielens".to_owned());
         }
-        self.preview.columns = columns.describe(&self.layout, None, &[]);
-        let kind = self.plan_reading()?;
+        self.preview.columns = self.layout.describe_columns(&sample, None, &[]);
+        let kind = self.plan_reading(&sample)?;
         // The plan may have added constant columns.
         self.input = self.layout.head_input(&self.head)?;
-        let columns = FileColumns::read(&self.layout, &self.input)?;
 
         // A client needs the list of fields to correct a mapping that fails.
         self.preview.fields = layout::list_fields(kind, &self.layout.plan, BTreeMap::new());
         let is_item_table = kind == ImportKind::Items && self.layout.format == UploadFormat::Csv;
-        if is_item_table && self.map_feed_or_properties(&columns)? {
+        if is_item_table && self.map_feed_or_properties(&sample, feed)? {
             return Ok(kind);
         }
-        self.preview.fields = columns.map_fields(&self.layout, kind)?;
-        self.preview.columns = columns.describe(&self.layout, Some(kind), &self.preview.fields);
+        self.preview.fields = self.layout.map_fields(&sample, kind)?;
+        self.preview.columns = self.layout.describe_columns(&sample, Some(kind), &self.preview.fields);
         match self.preview.fields.iter().find(|field| field.is_required && field.column.is_none()) {
             Some(field) => Err(IngestError::invalid_options(format!("no column is mapped to {}", field.name))
                 .with_hint("choose its column")),
@@ -319,12 +298,16 @@ impl PreviewBuilder<'_> {
     }
 
     /// Adds the mapping of a shop's export or of a table of properties. Returns false for any other table of items.
-    fn map_feed_or_properties(&mut self, columns: &FileColumns) -> Result<bool, IngestError> {
+    fn map_feed_or_properties(
+        &mut self,
+        sample: &TableSample,
+        feed: Option<DetectedFeed>,
+    ) -> Result<bool, IngestError> {
         let options = self.layout.feed_options(self.schema, self.now_ms);
         let unused_indexes: Vec<usize>;
-        if let Some(feed) = feeds::detect(&self.input, &options.entity.dialect)? {
+        if let Some(feed) = feed {
             (self.preview.fields, unused_indexes) =
-                feeds::describe_columns(self.input.name(), &columns.names, feed.format, options)?;
+                feeds::describe_columns(self.input.name(), sample.column_names(), feed.format, options)?;
             self.layout.is_read_whole = !feed.has_independent_rows();
         } else if let Some(mapping) = PropertyTableSource::detect_columns(&self.input, &options.entity)? {
             self.preview.fields.clear();
@@ -337,7 +320,7 @@ impl PreviewBuilder<'_> {
         } else {
             return Ok(false);
         }
-        self.preview.columns = columns.describe(&self.layout, Some(ImportKind::Items), &self.preview.fields);
+        self.preview.columns = self.layout.describe_columns(sample, Some(ImportKind::Items), &self.preview.fields);
         for index in unused_indexes {
             if let Some(column) = self.preview.columns.get_mut(index) {
                 column.usage = ColumnUsage::Ignored;
@@ -347,8 +330,7 @@ impl PreviewBuilder<'_> {
     }
 
     /// Detects the kind of the rows, unless the options give it, and the columns that they leave open.
-    fn plan_reading(&mut self) -> Result<ImportKind, IngestError> {
-        let sample = TableSample::read(&self.input, &self.layout.dialect(), self.layout.format)?;
+    fn plan_reading(&mut self, sample: &TableSample) -> Result<ImportKind, IngestError> {
         let content = match self.layout.options.kind {
             Some(kind) => kind.plain_content(),
             None => sample.detect_content().map_err(|error| match sample.guess_missing_id() {
@@ -460,11 +442,8 @@ impl PreviewBuilder<'_> {
             }
         }
 
-        let mut values_by_type: BTreeMap<&str, Vec<Option<f32>>> = BTreeMap::new();
-        for event in &events {
-            values_by_type.entry(&event.r#type).or_default().push(event.value);
-        }
-        for (name, values) in values_by_type.into_iter().take(SHOWN_EVENT_TYPES) {
+        let values_by_type = events.iter().map(|event| (event.r#type.as_str(), event.value)).into_group_map();
+        for (name, values) in BTreeMap::from_iter(values_by_type).into_iter().take(SHOWN_EVENT_TYPES) {
             let declared = self.inferred_types.get(name).or(self.schema.types.get(name));
             self.preview.event_types.push(describe_event_type(name, &values, declared));
         }
@@ -528,18 +507,11 @@ impl PreviewBuilder<'_> {
             self.preview.notes.push(note.strip_prefix(&name_prefix).unwrap_or(&note).to_owned());
         }
         self.preview.warnings = ImportWarning::from_counts(source.warnings().counts());
-        let mut records = Vec::new();
-        for SourceRow { line, record } in rows {
-            match record {
-                Ok(record) => records.push(record),
-                Err(reason) => {
-                    self.preview.rejected_rows += 1;
-                    if self.preview.rejected.len() < SHOWN_REJECTIONS {
-                        self.preview.rejected.push(reason.at_line(line));
-                    }
-                }
-            }
-        }
+        let rows = rows.into_iter().map(|row| row.record.map_err(|reason| reason.at_line(row.line)));
+        let (records, mut rejected): (Vec<_>, Vec<_>) = rows.partition_result();
+        self.preview.rejected_rows = rejected.len() as u64;
+        rejected.truncate(SHOWN_REJECTIONS);
+        self.preview.rejected = rejected;
         records
     }
 }
@@ -549,13 +521,9 @@ fn describe_effect(declared: &EventType, values: &[Option<f32>]) -> String {
     let like_count = values.iter().filter(|value| declared.signal(**value) > 0.0).count() as u64;
     let dislike_count = values.iter().filter(|value| declared.signal(**value) < 0.0).count() as u64;
     let neutral_count = values.len() as u64 - like_count - dislike_count;
-    let mut counts = Vec::new();
-    for (count, noun) in [(like_count, "like"), (dislike_count, "dislike"), (neutral_count, "neutral event")] {
-        if count > 0 {
-            counts.push(pluralize(count, noun));
-        }
-    }
-    let mut text = counts.join(", ");
+    let counts = [(like_count, "like"), (dislike_count, "dislike"), (neutral_count, "neutral event")];
+    let mut text =
+        counts.iter().filter(|(count, _)| *count > 0).map(|(count, noun)| pluralize(*count, noun)).join(", ");
     if let Some(scale) = declared.scale {
         text += &format!(" on the scale {scale}");
     }

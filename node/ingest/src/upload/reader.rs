@@ -279,7 +279,11 @@ impl UploadReader {
             UploadSource::open(&self.layout, self.kind, input.clone(), schema, now_ms).map_err(to_api_error)?;
         let text = ChunkText { input, data: &data, warnings };
         let mut rows = match source {
-            UploadSource::Events(source) => UploadRows::Events(self.read_events(source, &text, schema)?),
+            UploadSource::Events(mut source) => {
+                let mut rows = self.read_rows(&mut source, &text)?;
+                EventTypeMapper::new(schema).map_rows(&mut rows, warnings);
+                UploadRows::Events(rows)
+            }
             UploadSource::Orders(source) => UploadRows::Orders(Box::new(self.read_orders(*source, &text, schema)?)),
             UploadSource::Items(source) => UploadRows::Items(self.read_entities(source, &text, schema)?),
             UploadSource::Users(source) => UploadRows::Users(self.read_entities(source, &text, schema)?),
@@ -386,17 +390,6 @@ impl UploadReader {
             has_zone: schema.time_zone().is_some() || self.layout.options.time_zone.is_some(),
             is_last: self.next_chunk().is_none(),
         })
-    }
-
-    fn read_events(
-        &mut self,
-        mut source: impl ImportSource<Record = Event>,
-        text: &ChunkText<'_>,
-        schema: &Schema,
-    ) -> Result<Vec<SourceRow<Event>>> {
-        let mut rows = self.read_rows(&mut source, text)?;
-        EventTypeMapper::new(schema).map_rows(&mut rows, text.warnings);
-        Ok(rows)
     }
 
     fn read_entities<T: ImportEntity>(

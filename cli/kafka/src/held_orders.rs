@@ -1,4 +1,4 @@
-//! Holds back the orders whose status has no meaning yet, while the records after them are stored.
+//! Holds back the orders whose status or amount has no meaning yet, while the records after them are stored.
 //!
 //! A partition's commit stays at its first such record, so a restart or a rebalance loses none. When the schema's
 //! answers change, the partition is read again from there, which also leaves each line in its latest state.

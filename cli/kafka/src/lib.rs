@@ -78,7 +78,7 @@ const SCHEMA_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which the group's condition is checked for the cluster's status.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
 /// What the status says while orders are held back. Unlike the log, it quotes no record.
-const HELD_ORDERS_REASON: &str = "it holds back orders with an unknown status; its log names the status";
+const HELD_ORDERS_REASON: &str = "it holds back orders with a doubtful status or amount; its log says why";
 
 /// Runs `docent connect kafka`. The future is boxed, so that it is compiled here and not in the binary.
 pub fn run<'a>(flags: &'a GlobalFlags, args: &'a KafkaArgs) -> CommandFuture<'a> {
@@ -186,8 +186,8 @@ where
         }
     };
     if args.until_end && result.is_ok() && !report.held_orders.is_empty() {
-        result = Err(CliError::usage("some orders were held back, because their status may or may not be a sale")
-            .with_hint("give its meaning under [order_statuses] in the schema, and run the same command again"));
+        result = Err(CliError::usage("some orders were held back, because a status or an amount is in doubt")
+            .with_hint("give its meaning under [order_statuses] or [order_amounts] in the schema, and run this again"));
     }
     if args.until_end && result.is_ok() {
         report_run(&cluster, &config.group, predecessor).await;

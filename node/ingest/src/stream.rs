@@ -451,6 +451,27 @@ mod tests {
     }
 
     #[test]
+    fn a_line_takes_the_discount_of_its_order_only_if_it_is_known_to_be_alone() {
+        let paid = |reader: &mut EventOrOrderReader, keys: &str| {
+            let line = format!(r#"{{"number":"7","user_id":"u","sku":"a","quantity":2,"price":50,{keys}}}"#);
+            let records = reader.read(&message(line.as_bytes()), 9_000);
+            assert_eq!(reader.take_held_order(), records.is_empty());
+            let Ok(EventOrOrder::Order(order)) = records.first()? else { panic!("expected an order") };
+            order.lines[0].paid
+        };
+        let reader = &mut EventOrOrderReader::new(format(&[("order_id", "number")])).unwrap();
+        assert_eq!(paid(reader, r#""order_discount":0"#), Some(100.0));
+        assert_eq!(paid(reader, r#""line_discount":30"#), Some(70.0));
+        assert_eq!(paid(reader, r#""order_discount":30,"order_total":70"#), Some(70.0));
+        assert_eq!(paid(reader, r#""order_discount":30,"order_total":270"#), None);
+        assert_eq!(paid(reader, r#""order_discount":30"#), None);
+
+        let amounts = [("order_discount".to_owned(), docent_types::schema::orders::AmountMeaning::LineDiscount)].into();
+        reader.set_order_settings(OrderSettings { amounts, ..OrderSettings::default() });
+        assert_eq!(paid(reader, r#""order_discount":30"#), Some(70.0));
+    }
+
+    #[test]
     fn each_element_of_a_list_is_an_event_with_an_id_of_its_own() {
         let mut reader = EventOrOrderReader::new(format(&[("item_id", "items.sku")])).unwrap();
         let order = message(br#"{"user_id":"u","items":[{"sku":"a"},{"sku":"a"}]}"#);

@@ -25,7 +25,7 @@ pub(super) struct OrderAmounts {
     /// Whether an amount of the whole order was spread over its lines.
     pub(super) is_spread: bool,
     /// Whether a stated total agrees with the lines.
-    is_confirmed: bool,
+    pub(super) is_confirmed: bool,
 }
 
 /// A line's amount, and what is taken off it.

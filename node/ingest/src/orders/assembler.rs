@@ -75,6 +75,8 @@ pub struct OrderAssembler {
     /// Whether the rows of some order were not adjacent, and whether an order's amount was spread over its lines.
     pub has_scattered_orders: bool,
     pub has_spread_amounts: bool,
+    /// Whether such an amount was spread although no total shows that all lines were there.
+    pub(super) has_unconfirmed_spread: bool,
 }
 
 impl OrderAssembler {
@@ -100,6 +102,7 @@ impl OrderAssembler {
             part: 0,
             has_scattered_orders: false,
             has_spread_amounts: false,
+            has_unconfirmed_spread: false,
         }
     }
 
@@ -344,6 +347,7 @@ impl OrderAssembler {
         let amounts =
             if sales.is_empty() { OrderAmounts::default() } else { self.amounts.read_order(sales, -vouchers) };
         self.has_spread_amounts |= amounts.is_spread;
+        self.has_unconfirmed_spread |= amounts.is_spread && !amounts.is_confirmed;
         let statuses = self.read_statuses(sales);
         // The totals of an order that was changed afterwards need not be those of its lines.
         let is_plain = is_intact

@@ -15,6 +15,9 @@ use docent_types::order::Extent;
 use docent_types::schema::orders::OrderSettings;
 use serde_json::Value;
 
+const SHARE_DOUBT: &str = "one line does not show its share of the order's discount or total; under [order_amounts] in \
+                           the schema, ignore that key or give it the meaning of a line's amount";
+
 /// Recognizes order lines by their keys and not by their values, so that all states of a line are read alike.
 pub(crate) struct OrderMessageReader {
     mapper: ObjectMapper,
@@ -23,7 +26,7 @@ pub(crate) struct OrderMessageReader {
     /// The latest row without its values, from which `plan` was made.
     shape: JsonObject,
     plan: ReadingPlan,
-    /// Set if a message was left out, because its status has no meaning yet.
+    /// Set if a message was left out, because its status or an amount has no meaning yet.
     pub(crate) has_held_order: bool,
 }
 
@@ -80,12 +83,16 @@ impl OrderMessageReader {
         assembler.extent = Extent::Partial;
         let orders: Vec<_> =
             assembler.assemble(rows, &CatalogMatcher::default()).into_iter().map(|row| row.record).collect();
-        // One line cannot be compared with the totals of its order, so only its status is asked about.
-        if let Some(status) = orders.iter().flatten().flat_map(ReadOrder::unknown_statuses).next() {
-            self.mapper.warnings.record(format!(
-                "the order is held back, because the status {status:?} may or may not be a sale; give its meaning \
-                 under [order_statuses] in the schema"
-            ));
+        // One line cannot be compared with the totals of its order, so the other questions of a file are not asked.
+        let has_list_of_lines = object.values().any(Value::is_array);
+        let doubt = match orders.iter().flatten().flat_map(ReadOrder::unknown_statuses).next() {
+            Some(status) => Some(format!(
+                "the status {status:?} may or may not be a sale; give its meaning under [order_statuses] in the schema"
+            )),
+            None => (assembler.has_unconfirmed_spread && !has_list_of_lines).then(|| SHARE_DOUBT.to_owned()),
+        };
+        if let Some(doubt) = doubt {
+            self.mapper.warnings.record(format!("the order is held back, because {doubt}"));
             self.has_held_order = true;
             return Ok(Some(Vec::new()));
         }

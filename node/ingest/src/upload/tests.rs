@@ -30,7 +30,12 @@ fn preview(name: &str, content: &str, options: Value) -> ImportPreview {
 }
 
 /// Uploads `content` in chunks of `chunk_bytes`, or a multiple of that where a chunk holds no whole row.
-pub(crate) fn upload(content: &[u8], options: Value, chunk_bytes: usize, warnings: &ImportWarnings) -> Result<Vec<UploadRows>> {
+pub(crate) fn upload(
+    content: &[u8],
+    options: Value,
+    chunk_bytes: usize,
+    warnings: &ImportWarnings,
+) -> Result<Vec<UploadRows>> {
     let mut reader = inspect("file", content, options)?.reader.unwrap();
     let mut chunks = Vec::new();
     let mut length = chunk_bytes;

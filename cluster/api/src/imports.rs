@@ -29,8 +29,17 @@ pub struct Import {
 
 impl From<import::ImportEntry> for Import {
     fn from(import: import::ImportEntry) -> Import {
-        let import::ImportEntry { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms, .. } =
-            import;
+        let import::ImportEntry {
+            number,
+            source,
+            started_ms,
+            finished_ms,
+            accepted,
+            duplicate,
+            rejected,
+            undone_ms,
+            ..
+        } = import;
         Import { number, source, started_ms, finished_ms, accepted, duplicate, rejected, undone_ms }
     }
 }

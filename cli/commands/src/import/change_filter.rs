@@ -70,7 +70,8 @@ impl ComparableRecord for v1::Event {
 
 impl ComparableRecord for v1::Order {
     fn fingerprint(&self, hasher: &RandomState) -> RecordFingerprint {
-        let first_id = self.lines.first().map(|line| &line.event_id).or(self.refunds.first().map(|refund| &refund.event_id));
+        let first_id =
+            self.lines.first().map(|line| &line.event_id).or(self.refunds.first().map(|refund| &refund.event_id));
         // An order without a time gets that of each poll.
         let stated_ms = self.time_ms.filter(|_| self.time_kind != UNKNOWN_TIME);
         let header = (&self.user_id, &self.visitor_id, &self.currency, &self.time_kind, stated_ms);

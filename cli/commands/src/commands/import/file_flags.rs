@@ -128,7 +128,11 @@ pub struct TextFlags {
 
 impl TextFlags {
     fn timestamp_parser(&self) -> TimestampParser {
-        TimestampParser { unit: self.timestamp_unit.into(), formats: self.time_format.clone(), ..TimestampParser::default() }
+        TimestampParser {
+            unit: self.timestamp_unit.into(),
+            formats: self.time_format.clone(),
+            ..TimestampParser::default()
+        }
     }
 }
 
@@ -200,6 +204,10 @@ impl DelimitedFileFlags {
     }
 
     pub(super) fn read_options(&self) -> Result<EntityReadOptions> {
-        Ok(EntityReadOptions { dialect: self.dialect(&[])?, timestamp_parser: self.text.timestamp_parser(), ..Default::default() })
+        Ok(EntityReadOptions {
+            dialect: self.dialect(&[])?,
+            timestamp_parser: self.text.timestamp_parser(),
+            ..Default::default()
+        })
     }
 }

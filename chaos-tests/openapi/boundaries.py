@@ -54,6 +54,8 @@ EDGE_VALUES = {
     "purchase_types": [["refund"]],
     "event_types": ["a,b", "a,,b", ",".join("a" * 16), ",".join("a" * 17)],
     "collector": [{"?!": {}}, {"é": {}}],
+    "currency": ["EUR", "eur", "EURO", "$", "¥", "€"],
+    "time_zone": ["Europe/Berlin"],
 }
 
 # Valid bodies with nested objects that the document's examples lack, by operation. Their fields are varied too.

@@ -17,6 +17,7 @@ pub(crate) fn add_to(schemas: &mut Value) {
             "RecommendRequest",
             all_of([fields_of_each_list(), scores_belong_to_candidates(), pending_events_need_a_user()]),
         ),
+        ("IngestEventsRequest", any_of([lacks(&["columns"]), if_present("events", json!({"maxItems": 0}))])),
         ("Reserve", count_or_share()),
         ("ChangePlacementRequest", fields_of_each_placement_action()),
         ("CreateKeyRequest", fields_of_each_kind_of_key()),
@@ -25,8 +26,8 @@ pub(crate) fn add_to(schemas: &mut Value) {
         ("SetScheduleRequest", any_of([has("every"), has("after_events")])),
         ("StartModelUploadRequest", only_vectors_have_dim()),
         ("SearchRangeSpec", interval_or_choice()),
-        ("Schema", product_attribute_is_not_built_in()),
-        ("EventType", only_positive_types_have_thresholds()),
+        ("Schema", all_of([product_attribute_is_not_built_in(), rates_need_a_currency()])),
+        ("EventType", all_of([only_positive_types_have_thresholds(), only_negative_types_undo()])),
         ("CollectorMapping", any_of([has("type"), lacks(&["item", "value"])])),
     ] {
         require(&mut schemas[name], condition);
@@ -150,4 +151,12 @@ fn product_attribute_is_not_built_in() -> Value {
 
 fn only_positive_types_have_thresholds() -> Value {
     any_of([equals("meaning", "positive"), lacks(&["likes_from", "dislikes_below"])])
+}
+
+fn only_negative_types_undo() -> Value {
+    any_of([equals("meaning", "negative"), if_present("undoes", json!({"maxItems": 0}))])
+}
+
+fn rates_need_a_currency() -> Value {
+    any_of([has("currency"), if_present("exchange_rates", json!({"maxProperties": 0}))])
 }

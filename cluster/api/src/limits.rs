@@ -7,6 +7,7 @@
 use crate::conditions::{has, if_present, validation_only};
 use crate::document::JSON;
 use crate::patterns;
+use crate::serde_names;
 use crate::uploads::{MAX_CHUNK_BYTES, MAX_DELIMITER_BYTES, MAX_FILE_NAME_BYTES};
 use docent_types::anonymity::MAX_ANONYMITY_THRESHOLD;
 use docent_types::api_key::{ApiKeyKind, BOOTSTRAP_KEY_NAME, MAX_RATE_LIMIT, Role};
@@ -36,6 +37,7 @@ use docent_types::rules::{
 };
 use docent_types::schema::collector::MAX_TRACKED_NAME_BYTES;
 use docent_types::schema::feature::{MAX_FEATURES, MAX_WINDOW_DAYS};
+use docent_types::schema::orders::{AmountMeaning, MAX_ORDER_ANSWERS, StatusMeaning};
 use docent_types::schema::{MAX_ANCILLARY_ITEMS, MAX_HIDE_DAYS, MAX_TYPES};
 use docent_types::study::{MAX_CHOICES, MAX_DIMENSIONS, MAX_TRIALS, METRICS};
 use serde_json::{Value, json};
@@ -136,6 +138,10 @@ const ITEMS_WITH_IDS: Limit = All(&[Entries(0, MAX_BATCH_SIZE), Each(&Keywords(|
 const USER_VECTOR: Limit = All(&[Entries(1, MAX_IMPORTED_DIM as usize), Each(&Keywords(imported_value_range))]);
 const EVENT_TYPES: Limit = All(&[Entries(0, MAX_TYPES), Each(&LABEL)]);
 const DECLARATIONS: Limit = All(&[Entries(0, MAX_TYPES), Keys(&LABEL)]);
+const CURRENCY: Limit = Pattern(patterns::CURRENCY);
+const ORDER_ANSWERS: Limit = All(&[Entries(0, MAX_ORDER_ANSWERS), Keys(&Text(1, MAX_ID_BYTES))]);
+const STATUS_MEANINGS: Limit = Each(&Choice(|| serde_names::for_type::<StatusMeaning>().into()));
+const AMOUNT_MEANINGS: Limit = Each(&Choice(|| serde_names::for_type::<AmountMeaning>().into()));
 const PROPERTY_PATH: Limit = All(&[Text(1, MAX_TRACKED_NAME_BYTES), Pattern(patterns::PROPERTY_PATH)]);
 const ORIGIN: Limit = All(&[
     Text(1, MAX_ID_BYTES),
@@ -237,8 +243,11 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("Schema", "default_keep_days", Integer(1, MAX_KEEP_DAYS)),
     ("Schema", "product_attribute", LABEL),
     ("Schema", "goal", LABEL),
-    ("Schema", "currency", Text(1, 3)),
-    ("Schema", "exchange_rates", All(&[Entries(0, MAX_TYPES), Keys(&Text(1, 3))])),
+    ("Schema", "currency", CURRENCY),
+    ("Schema", "exchange_rates", All(&[Entries(0, MAX_TYPES), Keys(&CURRENCY)])),
+    ("Schema", "time_zone", Text(1, MAX_ID_BYTES)),
+    ("Schema", "order_statuses", All(&[ORDER_ANSWERS, STATUS_MEANINGS])),
+    ("Schema", "order_amounts", All(&[ORDER_ANSWERS, AMOUNT_MEANINGS])),
     ("Schema", "guest_ids", All(&[Entries(0, MAX_GUEST_IDS), Each(&Text(1, MAX_ID_BYTES))])),
     ("Schema", "series", All(&[Entries(2, 2), Unique, Each(&LABEL)])),
     ("Schema", "ancillary_items", All(&[Entries(0, MAX_ANCILLARY_ITEMS), Keys(&Text(1, MAX_ID_BYTES))])),
@@ -335,6 +344,8 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("UploadOptions", "delimiter", All(&[Text(0, MAX_DELIMITER_BYTES), Pattern(patterns::DELIMITER)])),
     ("UploadOptions", "encoding", BuiltPattern(patterns::encoding_name)),
     ("UploadOptions", "event_type", LABEL),
+    ("UploadOptions", "statuses", STATUS_MEANINGS),
+    ("UploadOptions", "amounts", AMOUNT_MEANINGS),
     ("UploadOptions", "time_format", Pattern("%")),
     ("UploadOptions", "context", Entries(0, MAX_BATCH_SIZE)),
     ("ListImportsResponse", "imports", Entries(0, MAX_IMPORTS)),

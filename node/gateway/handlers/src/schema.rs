@@ -1,6 +1,6 @@
 //! Reads and replaces the schema, and previews the effect of a change on the stored events.
 
-use crate::schema_writer::{SchemaChangeEffect, SchemaChangeResult, SchemaWriter};
+use crate::schema_writer::{SchemaChangeEffect, SchemaChangeResult, SchemaWriter, check_new_time_zone};
 use docent_api::operations::Operation;
 use docent_api::schema::{SchemaChange, SchemaEffect};
 use docent_gateway::Gateway;
@@ -73,6 +73,7 @@ impl<'a> SchemaHandlers<'a> {
     async fn dry_run_schema(self, spec: SchemaSpec) -> Result<SchemaChangeResult> {
         let old_schema = self.gateway.current_schema();
         let new_schema = spec.into_replacement_of(&old_schema)?;
+        check_new_time_zone(&old_schema, &new_schema)?;
         let changes = old_schema.describe_changes(&new_schema);
         let effect = if changes.is_empty() {
             SchemaChangeEffect { is_complete: true, ..SchemaChangeEffect::default() }

@@ -5,6 +5,7 @@ use docent_gateway::Gateway;
 use docent_gateway::gateway::metadata::{METADATA_PROPAGATION_TIMEOUT, unexpected_coordinator_response};
 use docent_proto::internal::coordinator::{CoordinatorRequest, CoordinatorResponse};
 use docent_types::schema::Schema;
+use docent_types::schema::orders::find_time_zone;
 use docent_types::schema::spec::SchemaSpec;
 use docent_types::upgrade::Feature;
 use docent_types::{Error, ErrorKind, Result};
@@ -34,6 +35,14 @@ pub struct SchemaChangeEffect {
     pub expiring_events: u64,
     /// Whether all events were read within the time limit. If not, the counts are lower bounds.
     pub is_complete: bool,
+}
+
+/// Returns `Invalid` if the new schema names another time zone, which this node does not know.
+pub(crate) fn check_new_time_zone(old: &Schema, new: &Schema) -> Result<()> {
+    if let Some(zone) = new.time_zone().filter(|zone| Some(*zone) != old.time_zone()) {
+        find_time_zone(zone)?;
+    }
+    Ok(())
 }
 
 /// Sends a new schema to the coordinators.
@@ -79,9 +88,7 @@ impl<'a> SchemaWriter<'a> {
                 let subject = "time_zone, order_statuses or order_amounts";
                 self.gateway.newest_metadata().require_format(Feature::TypedOrders.format(), subject)?;
             }
-            if let Some(zone) = new_schema.time_zone().filter(|zone| Some(*zone) != old_schema.time_zone()) {
-                docent_types::schema::orders::find_time_zone(zone)?;
-            }
+            check_new_time_zone(&old_schema, &new_schema)?;
             let schema = Schema { revision: expected_revision.unwrap_or(old_schema.revision), ..new_schema.clone() };
             match self.gateway.coordinators().call(CoordinatorRequest::SetSchema(schema), deadline).await {
                 Ok(CoordinatorResponse::SchemaRevision(revision)) => {

@@ -2868,11 +2868,11 @@ export interface components {
        *     `order_discount`, `order_paid`, `order_total`, `shipping`, `tax`, `refund` or `ignore`; at most 200.
        */
       order_amounts?: {
-        [key: string]: string;
+        [key: string]: "price" | "line_total" | "line_paid" | "line_discount" | "discount_percent" | "order_discount" | "order_paid" | "order_total" | "shipping" | "tax" | "refund" | "ignore";
       };
       /** @description What the shop's statuses of orders mean: `sale`, `unpaid`, `cancelled` or `returned`; at most 200. */
       order_statuses?: {
-        [key: string]: string;
+        [key: string]: "sale" | "unpaid" | "cancelled" | "returned";
       };
       /**
        * @description The item attribute whose value makes items, such as sizes and colours, the variants of one product. Lists then
@@ -6842,7 +6842,7 @@ export interface components {
        * @default {}
        */
       amounts?: {
-        [key: string]: string;
+        [key: string]: "price" | "line_total" | "line_paid" | "line_discount" | "discount_percent" | "order_discount" | "order_paid" | "order_total" | "shipping" | "tax" | "refund" | "ignore";
       };
       /**
        * @description Whether an upload of orders only reads the file for its `orders`, and stores nothing. Default: false.
@@ -6902,7 +6902,7 @@ export interface components {
        * @default {}
        */
       statuses?: {
-        [key: string]: string;
+        [key: string]: "sale" | "unpaid" | "cancelled" | "returned";
       };
       /**
        * @description Format of ambiguous timestamps in `strptime` syntax, such as `%d/%m/%Y %H:%M`.

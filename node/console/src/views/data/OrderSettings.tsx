@@ -59,8 +59,8 @@ function OrderSettingsDialog({ schema: currentSchema, onClose }: { schema: Schem
       time_zone: timeZone || undefined,
       currency: currency || undefined,
       exchange_rates: Object.fromEntries(rates.map(([code, rate]) => [code, Number(rate)])),
-      order_statuses: Object.fromEntries(statuses),
-      order_amounts: Object.fromEntries(amounts),
+      order_statuses: Object.fromEntries(statuses) as Schema["order_statuses"],
+      order_amounts: Object.fromEntries(amounts) as Schema["order_amounts"],
     });
     return `The schema is now at revision ${revision}.`;
   }

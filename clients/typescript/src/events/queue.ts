@@ -356,8 +356,8 @@ export class EventQueue {
     if (isDone()) {
       return true;
     }
-    let listener!: () => void;
-    const done = new Promise<true>((resolve) => (listener = () => isDone() && resolve(true)));
+    const { promise: done, resolve } = Promise.withResolvers<true>();
+    const listener = () => isDone() && resolve(true);
     this.#progressListeners.add(listener);
     this.#deferredBatch?.abort();
     void this.#sendDueBatches();

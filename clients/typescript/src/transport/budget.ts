@@ -77,8 +77,8 @@ export function checkPositive(name: string, value: number): number {
 }
 
 /**
- * Runs `action` with a signal that is aborted when `signal` is, or after `limitMs`. `AbortSignal.any` would do this,
- * but early releases of Node.js 18 lack it.
+ * Runs `action` with a signal that is aborted when `signal` is, or after `limitMs`. A signal from `AbortSignal.any`
+ * would stay tied to `signal` after the action, so a long-lived `signal` would keep every finished request in memory.
  */
 export async function withTimeLimit<T>(
   limitMs: number,

@@ -20,8 +20,8 @@ export class RequestSlots {
       this.#freeCount--;
       return;
     }
-    let waiter!: () => void;
-    const granted = new Promise<true>((resolve) => (waiter = () => resolve(true)));
+    const { promise: granted, resolve } = Promise.withResolvers<true>();
+    const waiter = () => resolve(true);
     this.#waiters.add(waiter);
     try {
       if (!(await waitAtMost(granted, budget.remainingMs, budget.signal))) {

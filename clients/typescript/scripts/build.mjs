@@ -1,21 +1,14 @@
-// Builds what the package contains: ES modules in `dist`, CommonJS modules in `dist/cjs`, and a copy of the licence.
+// Builds what the package contains: ES modules in `dist`, which `require` loads too, and a copy of the licence.
 
 import { spawnSync } from "node:child_process";
-import { copyFileSync, rmSync, writeFileSync } from "node:fs";
-import { fileURLToPath } from "node:url";
+import { copyFileSync, rmSync } from "node:fs";
+import { dirname } from "node:path";
 
-process.chdir(fileURLToPath(new URL("..", import.meta.url)));
-
-function compile(...flags) {
-  const compiler = spawnSync(process.execPath, ["node_modules/typescript/lib/tsc.js", ...flags], { stdio: "inherit" });
-  if (compiler.status !== 0) {
-    process.exit(1);
-  }
-}
+process.chdir(dirname(import.meta.dirname));
 
 rmSync("dist", { recursive: true, force: true });
-compile();
-// The first run has checked the types.
-compile("--project", "tsconfig.cjs.json", "--noCheck");
-writeFileSync("dist/cjs/package.json", '{ "type": "commonjs", "sideEffects": false }\n');
+const compiler = spawnSync(process.execPath, ["node_modules/typescript/lib/tsc.js"], { stdio: "inherit" });
+if (compiler.status !== 0) {
+  process.exit(1);
+}
 copyFileSync("../../LICENSE", "LICENSE");

@@ -2,9 +2,9 @@
 
 import { execFileSync } from "node:child_process";
 import { readFileSync, rmSync } from "node:fs";
-import { fileURLToPath } from "node:url";
+import { dirname } from "node:path";
 
-process.chdir(fileURLToPath(new URL("..", import.meta.url)));
+process.chdir(dirname(import.meta.dirname));
 const { version } = JSON.parse(readFileSync("package.json", "utf8"));
 
 function run(program, args, cwd = ".") {

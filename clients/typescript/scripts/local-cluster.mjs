@@ -7,10 +7,8 @@ import { existsSync } from "node:fs";
 import { mkdtemp, readFile, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 
-export const BINARY =
-  process.env.DOCENT_BINARY ?? fileURLToPath(new URL("../../../target/debug/docent", import.meta.url));
+export const BINARY = process.env.DOCENT_BINARY ?? join(import.meta.dirname, "../../../target/debug/docent");
 
 /** Another process may hold one of the ports that were drawn, so a start is tried with several sets of ports. */
 const MAX_START_ATTEMPTS = 5;

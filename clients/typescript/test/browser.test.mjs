@@ -58,7 +58,7 @@ describe("in Chromium", () => {
   let publishableKey;
   const pageErrors = [];
 
-  async function start() {
+  before(async () => {
     cluster = await LocalCluster.start({ nodeCount: 1 });
     browser = await launchChromium();
     const shopPort = await listen((request, response) => {
@@ -82,25 +82,11 @@ describe("in Chromium", () => {
     page = await browser.newPage();
     page.setDefaultTimeout(TIMEOUT_MS);
     page.on("pageerror", (error) => pageErrors.push(error));
-  }
-
-  async function stop() {
-    await browser?.close();
-    await cluster?.stop();
-  }
-
-  before(async () => {
-    try {
-      await start();
-    } catch (error) {
-      // Node.js 18 would skip `after`, and the processes would keep the test from ending.
-      await stop();
-      throw error;
-    }
   });
 
   after(async () => {
-    await stop();
+    await browser?.close();
+    await cluster?.stop();
     assert.deepEqual(pageErrors, []);
   });
 

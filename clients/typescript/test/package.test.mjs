@@ -13,10 +13,10 @@ it("the package has its licence and its README, and no sources or tests", () => 
   assert.deepEqual(names.sort(), ["LICENSE", "README.md", "dist", "package.json"]);
 });
 
-it("import and require give the same names", async () => {
+it("import and require give the same module, so that instanceof works across them", async () => {
   const program = `
     for (const name of ["@docent/client", "@docent/client/tokens", "@docent/client/tracker"]) {
-      import(name).then((module) => assert.deepEqual(Object.keys(require(name)).sort(), Object.keys(module)));
+      import(name).then((module) => assert.equal(require(name), module));
     }`;
   const { code, stderr } = await runNode(["--input-type=commonjs", "--eval", program]);
   assert.deepEqual([code, stderr], [0, ""]);

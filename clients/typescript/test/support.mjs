@@ -3,12 +3,12 @@
 import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:http";
+import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
 
 /** The application into which `npm run install-examples` has installed the packed client. */
-export const EXAMPLES_DIR = fileURLToPath(new URL("../examples", import.meta.url));
+export const EXAMPLES_DIR = join(import.meta.dirname, "../examples");
 
 /** The limit for any one wait. It is generous because the machine may be slow and busy. */
 export const TIMEOUT_MS = 120_000;

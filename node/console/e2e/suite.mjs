@@ -13,13 +13,7 @@ let hasFailed = false;
 export function setUpSuite(start, stop) {
   before(async () => {
     hasFailed = false;
-    try {
-      await start();
-    } catch (error) {
-      // Node.js 18 would skip `after`, and the processes would keep the test from ending.
-      await stop();
-      throw error;
-    }
+    await start();
   });
   after(stop);
 }

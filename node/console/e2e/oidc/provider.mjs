@@ -9,6 +9,7 @@ import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { exportJWK, generateKeyPair, importJWK, SignJWT } from "jose";
 import Provider from "oidc-provider";
+import { createMemoryAdapter } from "oidc-provider/lib/adapters/memory_adapter.js";
 
 export const CLIENT_ID = "docent";
 
@@ -17,7 +18,7 @@ const LOGIN_PAGE = `<!doctype html><link rel="icon" href="data:,">
 
 /** Returns a private JSON Web Key. Like those of Entra ID, it does not name its algorithm. */
 export async function generateKey(algorithm = "RS256") {
-  const { privateKey } = await generateKeyPair(algorithm);
+  const { privateKey } = await generateKeyPair(algorithm, { extractable: true });
   return { ...(await exportJWK(privateKey)), kid: randomUUID() };
 }
 
@@ -46,6 +47,7 @@ export class TestProvider {
   tokenLifetimeS = 3600;
   #server;
   #provider;
+  #adapter = createMemoryAdapter();
 
   static async start(directory) {
     const provider = new TestProvider();
@@ -65,7 +67,7 @@ export class TestProvider {
     this.#server.closeAllConnections();
   }
 
-  /** Replaces the keys. Sessions and refresh tokens remain, because the library stores them for the whole process. */
+  /** Replaces the keys. Sessions and refresh tokens remain, because the new provider has the same storage. */
   publish(keys) {
     this.keys = keys;
     const client = {
@@ -75,6 +77,7 @@ export class TestProvider {
       redirect_uris: [this.consoleUrl],
     };
     this.#provider = new Provider(this.issuer, {
+      adapter: this.#adapter,
       clients: [client],
       jwks: { keys },
       claims: { email: ["email"], profile: ["realm_access"] },

@@ -21,6 +21,7 @@ DOCS_DIR = ROOT / "docs"
 LINK_PATH = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
 VENDORED_FILES = [
     "@mermaid-js/tiny/LICENSE",
+    "@mermaid-js/tiny/THIRD_PARTY_NOTICES",
     "@mermaid-js/tiny/dist/mermaid.tiny.js",
     "iframe-worker/LICENSE",
     "iframe-worker/shim/index.js",

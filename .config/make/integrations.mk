@@ -9,11 +9,11 @@ test-databases: test-binary-kafka ## A part of `make test-long`: imports and the
 	@.ci/setup databases
 	python3 -B -m unittest discover --start-directory chaos-tests/databases --verbose $(ARGS)
 
-test-vendure: setup-web test-binary-kafka ## The guide's queries follow a real shop: Vendure from npm, on PostgreSQL. Needs Node.js 20.19 or later
+test-vendure: setup-web test-binary-kafka ## The guide's queries follow a real shop: Vendure from npm, on PostgreSQL
 	@.ci/setup databases
 	mkdir -p target/vendure
 	[ -f target/vendure/$(NPM_PACKAGES) ] || npm install --prefix target/vendure --ignore-scripts --no-audit --no-fund \
-	  --loglevel=error @vendure/core@3.8.2 @vendure/create@3.7.3 pg@8
+	  --loglevel=error @vendure/core@3.9.1 @vendure/create@3.9.1 pg@8
 	python3 -B chaos-tests/databases/follow_vendure.py target/vendure/node_modules
 
 target/oscar: chaos-tests/databases/oscar-requirements.txt

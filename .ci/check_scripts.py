@@ -20,7 +20,7 @@ TYPESCRIPT_SUFFIXES = {".ts", ".tsx", ".mts", ".cts"}
 JAVASCRIPT_SUFFIXES = {".js", ".jsx", ".mjs", ".cjs"}
 TEST_PATH = re.compile(r"(^|/)(tests?/|test_[^/]*$|conftest\.py$)|[._]test\.[a-z]+$")
 # The compiler's options for a TypeScript file that belongs to no project.
-STANDALONE_TSC_OPTIONS = ["--strict", "--skipLibCheck", "--target", "ES2022", "--module", "NodeNext"]
+STANDALONE_TSC_OPTIONS = ["--strict", "--skipLibCheck", "--target", "ES2024", "--module", "NodeNext"]
 
 
 def list_checked_files() -> list[Path]:

@@ -3,7 +3,7 @@
 .PHONY: console test-web test-console test-oidc test-console-code console-screenshots console-online-retail site
 .PHONY: test-site site-screenshots
 
-console: ## Check the web console and rebuild its bundle, node/console/dist, which is committed. Needs Node.js 20.19 or later
+console: setup-node ## Check the web console and rebuild its bundle, node/console/dist, which is committed
 	cd node/console
 	npm ci
 	npm run check
@@ -17,13 +17,8 @@ test-console: node/console/e2e/$(NPM_PACKAGES) typescript-examples test-binary
 test-oidc: node/console/e2e/$(NPM_PACKAGES) node/console/e2e/oidc/$(NPM_PACKAGES) test-binary ## A part of `make test-long`: single sign-on at a real provider, in Chromium
 	(cd node/console/e2e/oidc && npm test)
 
-# The console's build tools need a newer Node.js than Debian 12 has, and its end-to-end test does not.
 test-console-code: setup-web
-	if printf 'v20.19.0\n%s\n' "$$(node --version)" | sort --check=quiet --version-sort; then
-	  (cd node/console && $(NPM_INSTALL) && npm run check)
-	else
-	  echo "Skipping the console's type check and unit tests, which need Node.js 20.19 or later." >&2
-	fi
+	(cd node/console && $(NPM_INSTALL) && npm run check)
 
 console-screenshots: ## Run test-web, and save every view in light and dark, wide and narrow: target/screenshots
 	rm -rf target/screenshots

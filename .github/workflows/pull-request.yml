@@ -21,7 +21,7 @@ jobs:
       matrix:
         targets: [check, test test-site, test-long]
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create network namespaces, mount disks, and kill processes that must then be reaped.
       options: --privileged --init
     steps:
@@ -30,7 +30,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest

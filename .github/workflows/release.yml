@@ -52,7 +52,7 @@ jobs:
           persist-credentials: false
       - name: Build the packages on Debian 12, the oldest system that they support
         run: |
-          docker run --rm --volume "$PWD:/source" --workdir /source rust:1.95-bookworm \
+          docker run --rm --volume "$PWD:/source" --workdir /source rust:1.100-bookworm \
             sh -ec 'git config --global --add safe.directory /source; make dist'
           sudo chown --recursive "$USER" target
       - name: Build the image around the same binaries
@@ -75,6 +75,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
       - run: make dist-clients
       - uses: actions/upload-artifact@v4
         with:

@@ -56,7 +56,7 @@ impl DatabaseVerifier {
         trusted: &[CertificateDer<'static>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let validity = &certificate.tbs_certificate.validity;
+        let validity = certificate.tbs_certificate().validity();
         if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
             return Err(CertificateError::NotValidYet.into());
         }
@@ -81,12 +81,12 @@ impl DatabaseVerifier {
     }
 
     fn is_issued_by(&self, certificate: &Certificate, issuers: &RootCertStore) -> der::Result<bool> {
-        let message = certificate.tbs_certificate.to_der()?;
-        let issuer_name = sequence_contents(&certificate.tbs_certificate.issuer)?;
-        let algorithm_id = sequence_contents(&certificate.signature_algorithm)?;
+        let message = certificate.tbs_certificate().to_der()?;
+        let issuer_name = sequence_contents(certificate.tbs_certificate().issuer())?;
+        let algorithm_id = sequence_contents(certificate.signature_algorithm())?;
         let mut algorithms = self.algorithms.all.to_vec();
         algorithms.retain(|algorithm| *algorithm.signature_alg_id() == *algorithm_id);
-        let signature = certificate.signature.raw_bytes();
+        let signature = certificate.signature().raw_bytes();
         let mut named_issuers = issuers.roots.iter().filter(|issuer| *issuer.subject == *issuer_name);
         Ok(named_issuers.any(|issuer| is_signed_by(&webpki::spki_for_anchor(issuer), &algorithms, &message, signature)))
     }
@@ -105,7 +105,7 @@ impl ServerCertVerifier for DatabaseVerifier {
         if let Ok(certificate) = Certificate::from_der(encoded) {
             match self.verify_direct_trust(encoded, &certificate, trusted, now) {
                 Ok(()) => {
-                    if self.checks_name && !has_common_name(&certificate.tbs_certificate, &name.to_str()) {
+                    if self.checks_name && !has_common_name(certificate.tbs_certificate(), &name.to_str()) {
                         verify_alternative_names(encoded, name)?;
                     }
                     return Ok(ServerCertVerified::assertion());
@@ -161,7 +161,7 @@ fn root_store(trusted: &[CertificateDer<'static>]) -> RootCertStore {
 }
 
 fn is_version_1(certificate: &Certificate) -> bool {
-    certificate.tbs_certificate.version == Version::V1 && certificate.tbs_certificate.extensions.is_none()
+    certificate.tbs_certificate().version() == Version::V1 && certificate.tbs_certificate().extensions().is_none()
 }
 
 /// Takes the key out of a certificate with webpki's parser for trust anchors, the only one that reads version 1.
@@ -188,10 +188,10 @@ fn sequence_contents(sequence: &impl Encode) -> der::Result<Vec<u8>> {
 
 /// The common name counts only if there are no alternative names. A leading `*` stands for one label.
 fn has_common_name(certificate: &TbsCertificate, host: &str) -> bool {
-    if !matches!(certificate.get::<SubjectAltName>(), Ok(None)) {
+    if !matches!(certificate.get_extension::<SubjectAltName>(), Ok(None)) {
         return false;
     }
-    let mut attributes = certificate.subject.0.iter().flat_map(|part| part.0.iter());
+    let mut attributes = certificate.subject().iter();
     let Some(attribute) = attributes.find(|attribute| attribute.oid == COMMON_NAME) else { return false };
     let common_name = attribute.value.value();
     match (common_name.strip_prefix(b"*."), host.split_once('.')) {

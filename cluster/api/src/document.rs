@@ -112,7 +112,8 @@ fn describe_structure(algorithms: &AlgorithmRegistry, node_limits: NodeLimits) -
     }
 
     let error_content = json_content(&JsonType::for_type::<ErrorResponse>(), &mut schemas);
-    let retry_after = HeaderBuilder::new().schema(u32::schema()).description(Some("Seconds to wait before a retry"));
+    let retry_after =
+        HeaderBuilder::new().schema(Some(u32::schema())).description(Some("Seconds to wait before a retry"));
     let error_response = ResponseBuilder::new()
         .description(errors::description())
         .content(JSON, error_content)
@@ -240,7 +241,8 @@ fn describe_response(route: &RouteSpec, spec: &ResponseSpec, schemas: &mut Named
         ResponseBody::Csv => response.content("text/csv", Content::new(Some(String::schema()))),
         ResponseBody::Error => response.content(JSON, json_content(&JsonType::for_type::<ErrorResponse>(), schemas)),
         ResponseBody::Json(body_type) if route.returns_etag => {
-            let etag = HeaderBuilder::new().schema(String::schema()).description(Some("The value for `If-Match`"));
+            let etag =
+                HeaderBuilder::new().schema(Some(String::schema())).description(Some("The value for `If-Match`"));
             response.content(JSON, json_content(body_type, schemas)).header("ETag", etag.build())
         }
         ResponseBody::Json(body_type) => response.content(JSON, json_content(body_type, schemas)),

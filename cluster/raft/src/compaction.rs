@@ -98,7 +98,7 @@ impl LogCompactor {
     pub(crate) async fn run(self: Arc<Self>) {
         let mut volume_at_window_start = WriteVolume::default();
         let mut raft_changes = self.raft.metrics();
-        for interval_number in 1_u64.. {
+        for interval_number in 1..=u64::MAX {
             tokio::time::sleep(Duration::from_millis(self.options.compaction_interval_ms)).await;
             let mut is_due = self.is_snapshot_due();
             let mut margin_bytes = self.options.purge_margin_bytes;

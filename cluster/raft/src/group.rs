@@ -341,6 +341,9 @@ impl RaftGroup {
             match self.raft().initialize(members).await {
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
                 Err(RaftError::APIError(InitializeError::NotInMembers(error))) => Err(self.membership_error(&error)),
+                Err(RaftError::APIError(InitializeError::InvalidMembership(error))) => {
+                    Err(self.membership_error(&error))
+                }
                 Err(RaftError::Fatal(error)) => Err(self.fatal_error(&error)),
             }
         })

@@ -51,7 +51,6 @@ mod read_barrier;
 mod read_leases;
 mod record;
 mod recovery;
-mod runtime;
 mod sleep;
 mod snapshot_store;
 mod stalls;

@@ -17,7 +17,7 @@ use openraft::base::BoxFuture;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    SnapshotResponse, StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
 use serde::Serialize;
@@ -35,7 +35,7 @@ use crate::sleep::ReplicaSleep;
 use crate::snapshot_store::RaftSnapshotFile;
 use crate::type_config::{RaftSnapshot, ReplicaAddress, TypeConfig, Vote};
 use crate::wire::{
-    self, AppendRequest, AppendResponse, SnapshotStreamHeader, VoteRequestWithLease, VoteResponseWithLease,
+    self, AppendRequest, AppendResponse, Candidacy, SnapshotStreamHeader, VoteRequestWithLease, VoteResponseWithLease,
 };
 use crate::{GroupTransport, RaftMember, RaftMessageKind, RaftOptions, TransportError, log_store, record};
 
@@ -45,7 +45,7 @@ const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval at which a candidate in a new group asks again for the vote of a replica that is not open yet.
 const FIRST_VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(25);
 
-type AppendResponseStream<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type AppendResponseStream<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// Creates the links from one local replica to its peers.
 pub(crate) struct ReplicaLinkFactory {
@@ -275,16 +275,19 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         &mut self,
         request: AppendRequest,
         option: RPCOption,
-    ) -> Result<AppendResponse, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let (previous, last) = (request.prev_log_id, wire::last_log_id(&request));
         // openraft's timeout for any append is one heartbeat interval. That suits heartbeats, but entries must wait for
         // the link and the follower's disk, and timing out early would only make openraft send them again.
-        match self.append_kind {
+        let response = match self.append_kind {
             RaftMessageKind::Append => self.send_append_in_batches(request).await,
             _ if self.sleep.should_withhold_heartbeat(Instant::now(), request.vote) => {
                 Err(self.withheld_error("this leader has lost its quorum"))
             }
             _ => self.send_append(&request, option.soft_ttl()).await,
-        }
+        };
+        let impossible = || record::malformed("append response", "it has a conflict before the first entry");
+        response?.into_result(previous, last).ok_or_else(|| RPCError::Network(NetworkError::new(&impossible())))
     }
 
     /// One response may acknowledge several requests, because openraft matches responses to them by log id.
@@ -312,7 +315,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         let candidate = lease_holder(&request.vote);
         let (term, _) = candidate;
         let released = self.leases.campaign(Instant::now(), candidate);
-        let request = VoteRequestWithLease { request, released };
+        let request = VoteRequestWithLease { request: request.into(), released };
         let VoteResponseWithLease { response, remaining_lease_ms } = if term == 1 {
             self.request_first_vote(&request, option.soft_ttl()).await?
         } else {
@@ -334,7 +337,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         if self.leases.is_in_election_blackout(Instant::now()) {
             return Err(self.withheld_error("this replica has just restarted and cannot campaign yet"));
         }
-        self.call(RaftMessageKind::PreVote, &request, option.soft_ttl()).await
+        self.call(RaftMessageKind::PreVote, &Candidacy::from(request), option.soft_ttl()).await
     }
 
     async fn transfer_leader(

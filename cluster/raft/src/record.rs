@@ -19,7 +19,7 @@ const MEMBERSHIP_ENTRY_TAG: u8 = 2;
 
 /// Encodes a value as the version byte followed by postcard.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
-    match postcard::to_extend(value, vec![FORMAT_VERSION]) {
+    match postcard::serialize_with_flavor(value, vec![FORMAT_VERSION]) {
         Ok(bytes) => bytes.into(),
         // Writing to memory cannot fail, and all types used here are serializable.
         Err(error) => unreachable!("serialising a record to memory: {error}"),

@@ -1,4 +1,4 @@
-//! Decides when the replica of an idle group sleeps, which means that openraft's timer is off.
+//! Decides when the replica of an idle group sleeps, which means that openraft's timers are off.
 //! See `docs/design/replication.md#sleeping-groups`.
 //!
 //! A sleeping replica still handles every message and call. It only sends no heartbeats and starts no elections, and
@@ -81,6 +81,7 @@ impl SleepState {
         if self.is_asleep != is_asleep {
             self.is_asleep = is_asleep;
             raft.runtime_config().tick(!is_asleep);
+            raft.runtime_config().elect(!is_asleep);
         }
     }
 
@@ -152,7 +153,7 @@ impl ReplicaSleep {
         let mut state = self.state.lock();
         if !state.is_leader {
             if !is_within(state.leadership.heartbeat_at, now, self.leader_lease + self.election_timeout) {
-                // openraft campaigns at its next tick, unless the leader has sent it ordinary heartbeats meanwhile.
+                // openraft campaigns at once, unless the leader has sent it ordinary heartbeats meanwhile.
                 state.set_asleep(raft, false);
             }
             return None;

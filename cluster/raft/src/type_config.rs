@@ -26,9 +26,11 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<OpaquePayload, u64, ReplicaAddress>;
+    type Membership = openraft::Membership<u64, ReplicaAddress>;
+    type MembershipEdit = openraft::ChangeMembers<u64, ReplicaAddress>;
+    type Payload = openraft::EntryPayload<OpaquePayload, Self::Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = crate::runtime::AlignedTickRuntime;
+    type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
     type Responder<T>
         = ProposalResponder<T>
     where
@@ -48,7 +50,7 @@ pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type EntryPayload = openraft::type_config::alias::EntryPayloadOf<TypeConfig>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
-pub(crate) type RaftSnapshot = openraft::Snapshot<LeaderId, u64, ReplicaAddress, RaftSnapshotFile>;
+pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, RaftSnapshotFile>;
 pub(crate) type OpenraftMetrics = openraft::RaftMetrics<TypeConfig>;
 pub(crate) type OpenraftFatal = openraft::errors::Fatal<TypeConfig>;
 
@@ -133,10 +135,9 @@ impl<T: Send + 'static> openraft::raft::responder::Responder<TypeConfig, T> for 
 
 /// Builds openraft's configuration for a group.
 pub(crate) fn openraft_config(group: u64, options: &RaftOptions) -> Result<Arc<Config>, GroupError> {
-    let tick_ms = (options.heartbeat_interval_ms * 13 / 64).max(1);
     // Appends can replace heartbeats only if that cannot delay a heartbeat beyond the election timeout. openraft checks
     // the same condition.
-    let can_skip_heartbeats = options.heartbeat_interval_ms * 2 + tick_ms < options.election_timeout_min_ms;
+    let can_skip_heartbeats = options.heartbeat_interval_ms * 2 < options.election_timeout_min_ms;
     let config = Config {
         cluster_name: format!("group-{group}"),
         heartbeat_interval: options.heartbeat_interval_ms,
@@ -145,19 +146,17 @@ pub(crate) fn openraft_config(group: u64, options: &RaftOptions) -> Result<Arc<C
         election_timeout_max: options.election_timeout_max_ms,
         install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
         max_payload_entries: MAX_APPEND_ENTRIES,
-        // Send a snapshot only if the follower needs purged entries, however far it lags.
-        replication_lag_threshold: u64::MAX,
         snapshot_policy: SnapshotPolicy::Never,
         snapshot_max_chunk_size: options.chunk_bytes as u64,
         // The compactor purges the log instead, because openraft's own purge can overtake a queued apply.
         max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(4_096),
         notification_channel_size: Some(4_096),
-        backoff: "100ms 200ms 400ms ...1s".to_owned(),
+        backoff: Some("100ms 200ms 400ms ...1s".to_owned()),
         enable_pre_vote: Some(true),
         // `ReplicaSleep::should_withhold_heartbeat` takes its place.
         quorum_loss_probe_interval: None,
-        // A restarted leader must win a new election, because it may have lost state that it had applied.
+        // A restarted leader must not campaign at once, which skips the pre-vote and could depose its successor.
         enable_leader_restore: Some(false),
         // Let the leader resend entries to a replica that has lost them, for example after a restore of an old data
         // directory. Otherwise the leader would trust the earlier acknowledgement and never send them.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::read_leases::{LeaseHolder, lease_holder};
 use crate::record::{decode, encode, malformed};
-use crate::type_config::{Raft, SnapshotMeta, TypeConfig, Vote};
+use crate::type_config::{LogId, Raft, SnapshotMeta, TypeConfig, Vote};
 use crate::{GroupError, RaftGroup};
 
 /// The time that openraft gets to reject a heartbeat. If it needs longer, it rejects the next one.
@@ -32,10 +32,35 @@ pub(crate) struct SnapshotStreamHeader {
     pub(crate) size_bytes: u64,
 }
 
+/// The request for a vote or a pre-vote.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Candidacy {
+    pub(crate) vote: Vote,
+    last_log_id: Option<LogId>,
+    /// True if a leader asked for this election.
+    is_transfer: bool,
+}
+
+impl From<VoteRequest<TypeConfig>> for Candidacy {
+    fn from(request: VoteRequest<TypeConfig>) -> Candidacy {
+        let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        Candidacy { vote, last_log_id, is_transfer: leadership_transfer_from.is_some() }
+    }
+}
+
+impl Candidacy {
+    /// A transfer overrides the lease of whichever leader this replica follows. That leader's reads stay correct,
+    /// because the winner waits for [`VoteResponseWithLease::remaining_lease_ms`].
+    fn to_request(&self, raft: &Raft) -> VoteRequest<TypeConfig> {
+        let leadership_transfer_from = self.is_transfer.then(|| raft.metrics().borrow_watched().vote);
+        VoteRequest { vote: self.vote, last_log_id: self.last_log_id, leadership_transfer_from }
+    }
+}
+
 /// A vote request, extended with what the candidate knows about released read leases.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct VoteRequestWithLease {
-    pub(crate) request: VoteRequest<TypeConfig>,
+    pub(crate) request: Candidacy,
     /// The latest leader that the candidate has seen transfer its leadership.
     pub(crate) released: Option<LeaseHolder>,
 }
@@ -49,7 +74,45 @@ pub(crate) struct VoteResponseWithLease {
 }
 
 pub(crate) type AppendRequest = AppendEntriesRequest<TypeConfig>;
-pub(crate) type AppendResponse = AppendEntriesResponse<TypeConfig>;
+
+/// The response to an append or a heartbeat.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum AppendResponse {
+    /// The replica has all entries of the request.
+    Success,
+    /// The replica has the entries up to this one.
+    PartialSuccess(Option<LogId>),
+    /// The replica lacks the entry before those of the request.
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl AppendResponse {
+    /// `last` is the [`last_log_id`] of the request.
+    fn from_result(result: AppendResult<TypeConfig>, last: Option<LogId>) -> AppendResponse {
+        match result {
+            Ok(accepted) if accepted == last => AppendResponse::Success,
+            Ok(accepted) => AppendResponse::PartialSuccess(accepted),
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        }
+    }
+
+    /// Returns `None` for a conflict with a request that starts the log, which no replica reports.
+    pub(crate) fn into_result(self, previous: Option<LogId>, last: Option<LogId>) -> Option<AppendResult<TypeConfig>> {
+        Some(match self {
+            AppendResponse::Success => Ok(last),
+            AppendResponse::PartialSuccess(accepted) => Ok(accepted),
+            AppendResponse::Conflict => Err(AppendError::Conflict { log_id: previous?, hint: None }),
+            AppendResponse::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
+    }
+}
+
+/// Returns the id of the last entry that a replica has once it accepts `request`.
+pub(crate) fn last_log_id(request: &AppendRequest) -> Option<LogId> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
+}
 
 /// Decodes an append request, and rejects it if its entries are not consecutive. openraft would store them anyway.
 fn decode_append(body: &[u8]) -> Result<AppendRequest, GroupError> {
@@ -87,6 +150,7 @@ fn encode_append_response(response: &AppendResponse, is_disk_full: bool) -> Byte
 
 pub(crate) async fn handle_append(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
     let request = decode_append(body)?;
+    let last = last_log_id(&request);
     let is_disk_low = group.is_disk_low();
     // The blank entry that begins a term may use the disk's reserve, because it commits the entries before it.
     let needs_space = request.entries.last().is_some_and(|entry| !matches!(entry.payload, EntryPayload::Blank));
@@ -95,7 +159,7 @@ pub(crate) async fn handle_append(group: &RaftGroup, body: &[u8]) -> Result<Byte
     }
     group.leases().grant(Instant::now(), lease_holder(&request.vote));
     let response = group.raft().append_entries(request).await.map_err(|error| group.fatal_error(&error))?;
-    Ok(encode_append_response(&response, is_disk_low))
+    Ok(encode_append_response(&AppendResponse::from_result(response, last), is_disk_low))
 }
 
 /// Acknowledges a heartbeat without waiting for the disk, provided that the vote for its leader is durable.
@@ -120,10 +184,10 @@ pub(crate) async fn handle_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes,
     let VoteRequestWithLease { request, released } = decode("vote message", body)?;
     let candidate = lease_holder(&request.vote);
     // Rejecting votes protects the leader's lease, so it does not apply if the leader asked for the election.
-    let response = if group.should_reject_votes() && !request.leadership_transfer {
+    let response = if group.should_reject_votes() && !request.is_transfer {
         vote_rejection(group.raft())
     } else {
-        group.raft().vote(request).await.map_err(|error| group.fatal_error(&error))?
+        group.raft().vote(request.to_request(group.raft())).await.map_err(|error| group.fatal_error(&error))?
     };
 
     // Read the leases after voting, because only from then on can no older leader have its lease extended.
@@ -133,11 +197,11 @@ pub(crate) async fn handle_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes,
 }
 
 pub(crate) async fn handle_pre_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
-    let request: VoteRequest<TypeConfig> = decode("pre-vote message", body)?;
+    let request: Candidacy = decode("pre-vote message", body)?;
     let response = if group.should_reject_votes() {
         vote_rejection(group.raft())
     } else {
-        group.raft().pre_vote(request).await.map_err(|error| group.fatal_error(&error))?
+        group.raft().pre_vote(request.to_request(group.raft())).await.map_err(|error| group.fatal_error(&error))?
     };
     Ok(encode(&response))
 }
@@ -191,6 +255,30 @@ mod tests {
         for broken in [append(Some(4), &[6]), append(Some(4), &[5, 7]), append(None, &[1])] {
             assert!(decode_append(&encode(&broken)).is_err(), "{broken:?}");
         }
+    }
+
+    #[test]
+    fn messages_keep_their_released_bytes() {
+        let (vote, last_log_id) = (Vote::new(3, 2), Some(entry(5).log_id));
+        let request = VoteRequest { vote, last_log_id, leadership_transfer_from: Some(Vote::new_committed(2, 1)) };
+        assert_eq!(*encode(&Candidacy::from(request)), [1, 3, 2, 0, 1, 1, 1, 5, 1]);
+        assert_eq!(*encode(&VoteResponse::<TypeConfig>::new(vote, None, true)), [1, 3, 2, 0, 1, 0]);
+        assert_eq!(*encode(&append(Some(4), &[5])), [1, 1, 1, 1, 1, 1, 1, 4, 1, 1, 1, 5, 1, 1, b'x', 0]);
+        assert_eq!(*encode(&AppendResponse::Success), [1, 0]);
+        assert_eq!(*encode(&AppendResponse::PartialSuccess(last_log_id)), [1, 1, 1, 1, 1, 5]);
+        assert_eq!(*encode(&AppendResponse::Conflict), [1, 2]);
+        assert_eq!(*encode(&AppendResponse::HigherVote(vote)), [1, 3, 3, 2, 0]);
+    }
+
+    #[test]
+    fn the_leader_gets_the_result_that_the_follower_had() {
+        let request = append(Some(4), &[5, 6]);
+        let (previous, last) = (request.prev_log_id, last_log_id(&request));
+        let conflict = AppendError::Conflict { log_id: entry(4).log_id, hint: None };
+        for result in [Ok(last), Ok(previous), Err(conflict), Err(AppendError::HigherVote(Vote::new(3, 2)))] {
+            assert_eq!(AppendResponse::from_result(result.clone(), last).into_result(previous, last), Some(result));
+        }
+        assert_eq!(AppendResponse::Conflict.into_result(None, last), None);
     }
 
     proptest! {

@@ -12,6 +12,7 @@
 
 mod added_field;
 pub mod byte_string;
+mod decode_error;
 mod decoder;
 mod encoder;
 #[cfg(test)]
@@ -72,8 +73,7 @@ pub fn format_of(encoded: &[u8]) -> u8 {
 /// Returns the length of [`encode`]'s result without allocating it. The keys and lengths of the numbered layout, one or
 /// two bytes for each field, are not counted.
 pub fn encoded_len<T: Serialize>(value: &T) -> usize {
-    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
-    1 + size.expect("computing an encoded length cannot fail")
+    1 + postcard::serialized_size(value).expect("computing an encoded length cannot fail")
 }
 
 /// Returns the error for data in a format that this binary does not read. `subject` names the data.
@@ -101,21 +101,7 @@ pub fn decode<'a, T: Deserialize<'a>>(subject: &str, bytes: &'a [u8]) -> Result<
     let mut decoder = Decoder::new(subject, bytes)?;
     match T::deserialize(&mut decoder) {
         Ok(value) => decoder.finish(subject).and(Ok(value)),
-        Err(error) => Err(decode_error(subject, &error)),
-    }
-}
-
-/// Classifies a postcard error.
-///
-/// An unknown field or variant and a value that fails its type's validation give the same error. All decoded bytes
-/// are protected by a checksum, so such input is not corrupt: a newer binary wrote it.
-fn decode_error(subject: &str, error: &postcard::Error) -> Error {
-    match error {
-        postcard::Error::SerdeDeCustom => Error::new(
-            ErrorKind::Unsupported,
-            format!("{subject} contains a value that this binary does not know: run a newer docent"),
-        ),
-        _ => Error::new(ErrorKind::Corrupt, format!("{subject} cannot be decoded: {error}")),
+        Err(error) => Err(error.describe(subject)),
     }
 }
 

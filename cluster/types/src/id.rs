@@ -95,7 +95,9 @@ fn check_id_or_pseudonym(text: &str, subject: &str, max_bytes: usize) -> Result<
 text_id!(
     /// A user's external id of 1 to 256 bytes, or its [`pseudonym`]. Beyond the gateway it is always the pseudonym.
     /// Never written to a log.
-    UserId, "user_id", |text| check_id_or_pseudonym(text, "user id", limits::MAX_ID_BYTES)
+    UserId,
+    "user_id",
+    |text| check_id_or_pseudonym(text, "user id", limits::MAX_ID_BYTES)
 );
 /// The start of the user id of a visitor who is known only by a session. The rest is the session's id.
 pub const SESSION_USER_PREFIX: &str = "session:";
@@ -115,20 +117,28 @@ pub fn user_or_visitor(user_id: Option<String>, session_id: Option<&str>) -> Res
 
 text_id!(
     /// An item's external id, 1 to 256 bytes.
-    ItemId, "item_id", |text| check_length(text, "item id", limits::MAX_ID_BYTES)
+    ItemId,
+    "item_id",
+    |text| check_length(text, "item id", limits::MAX_ID_BYTES)
 );
 text_id!(
     /// The id that a client gives an event, 1 to 256 bytes, or its [`pseudonym`]. Two events with the same id and user
     /// are duplicates.
-    EventId, "event_id", |text| check_id_or_pseudonym(text, "event id", limits::MAX_EVENT_ID_BYTES)
+    EventId,
+    "event_id",
+    |text| check_id_or_pseudonym(text, "event id", limits::MAX_EVENT_ID_BYTES)
 );
 text_id!(
     /// A collection's name, which matches `[a-z0-9][a-z0-9_-]{0,62}`.
-    CollectionName, "collection", |text| {
+    CollectionName,
+    "collection",
+    |text| {
         check_length(text, "a collection's name", limits::MAX_COLLECTION_NAME_BYTES)?;
         let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
         if !text.bytes().all(is_allowed) || text.starts_with(['-', '_']) {
-            return Err("a collection's name consists of a-z, 0-9, - and _, and starts with a letter or digit".to_owned());
+            return Err(
+                "a collection's name consists of a-z, 0-9, - and _, and starts with a letter or digit".to_owned()
+            );
         }
         Ok(())
     }

@@ -342,8 +342,10 @@ fn parse_standard_forms(text: &str) -> Option<ParsedTime> {
 /// # Errors
 /// The format has an unknown directive, or does not describe a full date.
 pub fn validate_format(format: &str) -> Result<String, String> {
-    let sample =
-        Date::constant(2013, 11, 19).at(17, 45, 31, 0).to_zoned(TimeZone::UTC).map_err(|error| error.to_string())?;
+    let sample = Date::constant(2013, 11, 19)
+        .at(17, 45, 31, 0)
+        .to_zoned_datetime(TimeZone::UTC)
+        .map_err(|error| error.to_string())?;
     let written = strtime::format(format, &sample).map_err(|error| format!("{format:?}: {error}"))?;
     match parse_with_format(format, &written) {
         Some(_) => Ok(format.to_owned()),

@@ -116,7 +116,7 @@ pub(crate) struct FilterEvaluator {
 
 impl Default for FilterEvaluator {
     fn default() -> FilterEvaluator {
-        let cache = quick_cache::unsync::Cache::with_weighter(256, CACHE_BYTES, EvaluatedFilterWeighter);
+        let cache = quick_cache::unsync::Cache::with_weighter(CACHE_BYTES, EvaluatedFilterWeighter);
         FilterEvaluator { facets: Arc::default(), item_slots: Mutex::default(), cache: Mutex::new(cache) }
     }
 }

@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn fields_of_a_shared_message_are_slices_of_it_and_others_are_copies() {
         let message = Message { before: 7, rows: Bytes::from_static(b"rows"), none: Bytes::new() };
-        let bytes = Bytes::from(postcard::to_stdvec(&message).unwrap());
+        let bytes = Bytes::from(postcard::to_vec(&message).unwrap());
         let is_inside = |rows: &Bytes| bytes.as_ptr_range().contains(&rows.as_ptr());
         let shared: Message = with_shared_buffer(&bytes, |bytes| postcard::from_bytes(bytes).unwrap());
         assert!(is_inside(&shared.rows));

@@ -52,7 +52,7 @@ pub fn unpack_doubles(bytes: &[u8]) -> Vec<f64> {
 /// Starts a blob with a length-prefixed `header`, padded to a multiple of four bytes, and reserves `body_bytes` for the
 /// body.
 pub fn blob_with_header<T: Serialize>(header: &T, body_bytes: usize) -> Result<Vec<u8>, TrainError> {
-    let header = postcard::to_stdvec(header).map_err(|error| TrainError::Internal(error.to_string()))?;
+    let header = postcard::to_vec(header).map_err(|error| TrainError::Internal(error.to_string()))?;
     let mut blob = Vec::with_capacity((LENGTH_BYTES + header.len()).next_multiple_of(4) + body_bytes);
     blob.extend((header.len() as u64).to_le_bytes());
     blob.extend(header);
@@ -108,5 +108,5 @@ impl<'a> ByteReader<'a> {
 
 /// Encodes a value with postcard.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("encoding into a Vec cannot fail")
+    postcard::to_vec(value).expect("encoding into a Vec cannot fail")
 }

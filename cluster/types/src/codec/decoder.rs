@@ -1,12 +1,13 @@
 //! The serde deserializer of both layouts. It is one type, so that each `Deserialize` implementation is compiled once.
 
 use super::added_field::FieldMarker;
+use super::decode_error::{DecodeError, Result};
 use super::numbered::{FieldReader, ScopeKind};
-use super::{BASE_FORMAT, byte_string, decode_error, is_readable_format, unsupported_format_error};
+use super::{BASE_FORMAT, byte_string, is_readable_format, unsupported_format_error};
 use crate::ErrorKind;
-use postcard::{Error, Result};
 use prost::encoding::WireType;
-use serde::de::{DeserializeSeed, EnumAccess, IntoDeserializer, MapAccess, SeqAccess, VariantAccess, Visitor};
+use serde::de::value::U32Deserializer;
+use serde::de::{DeserializeSeed, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 /// The maximum nesting of values. Commands can contain commands, so without it an input could overflow the stack.
@@ -19,7 +20,7 @@ pub(super) struct Decoder<'de> {
     fields: Option<Box<FieldReader<'de>>>,
     depth: usize,
     /// The first error at the end of a value. `finish` reports it, which spares every generic method an error path.
-    deferred_error: Option<Error>,
+    deferred_error: Option<DecodeError>,
 }
 
 impl<'de> Decoder<'de> {
@@ -41,7 +42,7 @@ impl<'de> Decoder<'de> {
     pub(super) fn finish(mut self, subject: &str) -> crate::Result<()> {
         self.end();
         if let Some(error) = &self.deferred_error {
-            return Err(decode_error(subject, error));
+            return Err(error.describe(subject));
         }
         if !self.packed.is_empty() {
             let message = format!("{subject} has {} unexpected trailing bytes", self.packed.len());
@@ -61,7 +62,7 @@ impl<'de> Decoder<'de> {
     fn read_u8(&mut self) -> Result<u8> {
         match self.packed.split_off_first() {
             Some(byte) => Ok(*byte),
-            None => self.fields.as_mut().ok_or(Error::DeserializeUnexpectedEnd)?.read_byte(),
+            None => self.fields.as_mut().ok_or(DecodeError::Truncated)?.read_byte(),
         }
     }
 
@@ -73,14 +74,14 @@ impl<'de> Decoder<'de> {
     }
 
     fn read_str(&mut self) -> Result<&'de str> {
-        str::from_utf8(self.read_bytes()?).map_err(|_| Error::DeserializeBadUtf8)
+        str::from_utf8(self.read_bytes()?).map_err(|_| DecodeError::Malformed)
     }
 
     fn read_u128(&mut self) -> Result<u128> {
         if self.fields.is_none() {
             return self.read_packed();
         }
-        self.read_bytes()?.try_into().map(u128::from_le_bytes).map_err(|_| Error::DeserializeBadEncoding)
+        self.read_bytes()?.try_into().map(u128::from_le_bytes).map_err(|_| DecodeError::Malformed)
     }
 
     fn read_i128(&mut self) -> Result<i128> {
@@ -115,7 +116,7 @@ impl<'de> Decoder<'de> {
 
     fn descend(&mut self) -> Result<()> {
         self.depth += 1;
-        if self.depth > MAX_DEPTH { Err(Error::DeserializeBadEncoding) } else { Ok(()) }
+        if self.depth > MAX_DEPTH { Err(DecodeError::Malformed) } else { Ok(()) }
     }
 
     fn end(&mut self) {
@@ -139,7 +140,7 @@ macro_rules! read_numbers {
             $(#[$attribute])?
             fn $method(&mut self) -> Result<$type> {
                 match &mut self.fields {
-                    Some(fields) => postcard::from_bytes(fields.read_payload(WireType::$wire_type)?),
+                    Some(fields) => Ok(postcard::from_bytes(fields.read_payload(WireType::$wire_type)?)?),
                     None => self.read_packed(),
                 }
             }
@@ -169,7 +170,7 @@ macro_rules! deserialize_scalars {
 }
 
 impl<'de> Deserializer<'de> for &mut Decoder<'de> {
-    type Error = Error;
+    type Error = DecodeError;
 
     #[inline]
     fn is_human_readable(&self) -> bool {
@@ -199,7 +200,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     serde::forward_to_deserialize_any! { identifier ignored_any }
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value> {
-        Err(Error::WontImplement)
+        Err(DecodeError::Malformed)
     }
 
     fn deserialize_i8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -285,17 +286,17 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 }
 
 impl<'de> EnumAccess<'de> for &mut Decoder<'de> {
-    type Error = Error;
+    type Error = DecodeError;
     type Variant = Self;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self)> {
         let index = self.begin_variant()?;
-        Ok((seed.deserialize(index.into_deserializer())?, self))
+        Ok((seed.deserialize(U32Deserializer::<DecodeError>::new(index))?, self))
     }
 }
 
 impl<'de> VariantAccess<'de> for &mut Decoder<'de> {
-    type Error = Error;
+    type Error = DecodeError;
 
     fn unit_variant(self) -> Result<()> {
         Ok(())
@@ -334,7 +335,7 @@ impl ListAccess<'_, '_> {
 }
 
 impl<'de> SeqAccess<'de> for ListAccess<'_, 'de> {
-    type Error = Error;
+    type Error = DecodeError;
 
     #[inline]
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
@@ -352,7 +353,7 @@ impl<'de> SeqAccess<'de> for ListAccess<'_, 'de> {
 }
 
 impl<'de> MapAccess<'de> for ListAccess<'_, 'de> {
-    type Error = Error;
+    type Error = DecodeError;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
         if !self.advance() {

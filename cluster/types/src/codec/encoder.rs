@@ -4,9 +4,12 @@ use super::BASE_FORMAT;
 use super::added_field::FieldMarker;
 use super::numbered::{FieldWriter, ScopeKind};
 use bytes::Bytes;
-use postcard::{Error, Result};
 use prost::encoding::WireType;
 use serde::{Serialize, Serializer, ser};
+use std::convert::Infallible;
+
+type Error = postcard::SerializerError<Infallible, Infallible>;
+type Result<T> = std::result::Result<T, Error>;
 
 /// Enough for most requests and outcomes, which then need a single allocation.
 const INITIAL_CAPACITY_BYTES: usize = 64;
@@ -40,7 +43,7 @@ impl Encoder {
         if let Some(fields) = &mut self.fields {
             fields.write_key(wire_type, &mut self.out);
         }
-        postcard::serialize_with_flavor(&value, AppendToVec(&mut self.out))
+        postcard::serialize_with_flavor(&value, &mut self.out)
     }
 
     fn begin(&mut self, kind: ScopeKind) {
@@ -204,7 +207,7 @@ impl Serializer for &mut Encoder {
     fn serialize_seq(self, length: Option<usize>) -> Result<Self> {
         match &mut self.fields {
             Some(fields) => fields.begin(ScopeKind::List, &mut self.out),
-            None => self.write_scalar(WireType::Varint, length.ok_or(Error::SerializeSeqLengthUnknown)?)?,
+            None => self.write_scalar(WireType::Varint, length.ok_or(Error::SeqLengthUnknown)?)?,
         }
         Ok(self)
     }
@@ -272,29 +275,5 @@ impl ser::SerializeMap for &mut Encoder {
 
     fn end(self) -> Result<()> {
         self.end_scope()
-    }
-}
-
-/// An output that appends whole slices. postcard's own flavor for an existing buffer appends byte by byte.
-struct AppendToVec<'a>(&'a mut Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for AppendToVec<'_> {
-    type Output = ();
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    #[inline]
-    fn finalize(self) -> Result<()> {
-        Ok(())
     }
 }

@@ -185,7 +185,7 @@ proptest! {
 
     #[test]
     fn both_layouts_round_trip_and_the_packed_one_is_postcard(value in any::<NestedValue>()) {
-        prop_assert_eq!(encode(&value).slice(1..), postcard::to_stdvec(&value).unwrap());
+        prop_assert_eq!(encode(&value).slice(1..), postcard::to_vec(&value).unwrap());
         for bytes in [encode(&value), encode_numbered(&value)] {
             prop_assert_eq!(&decode::<NestedValue>("a value", &bytes).unwrap(), &value);
         }

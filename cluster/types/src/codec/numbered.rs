@@ -12,12 +12,8 @@
 //!
 //! Fields are in the order of their numbers, so that equal values have equal bytes. Nothing here is generic.
 
-use postcard::{Error, Result};
+use super::decode_error::{DecodeError, Result};
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
-
-/// The error for a field that this binary does not know. serde reports an unknown variant in the same way.
-const UNKNOWN_FIELD: Error = Error::SerdeDeCustom;
-const MALFORMED: Error = Error::DeserializeBadEncoding;
 
 /// The kind of a value that contains others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -174,7 +170,7 @@ struct ReadScope<'de> {
 impl ReadScope<'_> {
     fn check_fully_read(&self) -> Result<()> {
         if !self.pending_bytes.is_empty() {
-            return Err(MALFORMED);
+            return Err(DecodeError::Malformed);
         }
         if self.rest.len() == self.added_field_bytes {
             return Ok(());
@@ -183,10 +179,10 @@ impl ReadScope<'_> {
         let mut rest = self.rest;
         while !rest.is_empty() {
             if take_field(&mut rest)?.number < self.next_number {
-                return Err(MALFORMED);
+                return Err(DecodeError::Malformed);
             }
         }
-        Err(UNKNOWN_FIELD)
+        Err(DecodeError::UnknownValue)
     }
 }
 
@@ -208,7 +204,7 @@ impl<'de> FieldReader<'de> {
     pub(super) fn read_payload(&mut self, wire_type: WireType) -> Result<&'de [u8]> {
         let field = take_field(&mut self.current.rest)?;
         if field.number != self.take_number() || field.wire_type != wire_type {
-            return Err(MALFORMED);
+            return Err(DecodeError::Malformed);
         }
         Ok(field.payload)
     }
@@ -216,12 +212,12 @@ impl<'de> FieldReader<'de> {
     pub(super) fn read_byte(&mut self) -> Result<u8> {
         if !self.current.kind.joins_bytes() {
             let value = take_varint(&mut self.read_payload(WireType::Varint)?)?;
-            return u8::try_from(value).map_err(|_| MALFORMED);
+            return u8::try_from(value).map_err(|_| DecodeError::Malformed);
         }
         if !self.has_pending_bytes() {
             self.current.pending_bytes = self.read_payload(WireType::LengthDelimited)?;
         }
-        self.current.pending_bytes.split_off_first().copied().ok_or(MALFORMED)
+        self.current.pending_bytes.split_off_first().copied().ok_or(DecodeError::Malformed)
     }
 
     pub(super) fn has_pending_bytes(&self) -> bool {
@@ -265,7 +261,7 @@ impl<'de> FieldReader<'de> {
         self.current.next_number = number;
         self.begin(ScopeKind::Struct)?;
         self.current.is_wrapped = true;
-        number.checked_sub(1).ok_or(MALFORMED)
+        number.checked_sub(1).ok_or(DecodeError::Malformed)
     }
 
     /// Ends the current value, even if it returns an error. The last call ends the outermost message.
@@ -300,11 +296,11 @@ struct FieldRun<'de> {
 }
 
 fn take_varint(input: &mut &[u8]) -> Result<u64> {
-    decode_varint(input).map_err(|_| Error::DeserializeBadVarint)
+    decode_varint(input).map_err(|_| DecodeError::Malformed)
 }
 
 fn take_field<'de>(input: &mut &'de [u8]) -> Result<WireField<'de>> {
-    let (number, wire_type) = decode_key(input).map_err(|_| MALFORMED)?;
+    let (number, wire_type) = decode_key(input).map_err(|_| DecodeError::Malformed)?;
     let length = match wire_type {
         WireType::Varint => {
             let mut after = *input;
@@ -313,10 +309,10 @@ fn take_field<'de>(input: &mut &'de [u8]) -> Result<WireField<'de>> {
         }
         WireType::ThirtyTwoBit => 4,
         WireType::SixtyFourBit => 8,
-        WireType::LengthDelimited => usize::try_from(take_varint(input)?).map_err(|_| MALFORMED)?,
-        WireType::StartGroup | WireType::EndGroup => return Err(MALFORMED),
+        WireType::LengthDelimited => usize::try_from(take_varint(input)?).map_err(|_| DecodeError::Malformed)?,
+        WireType::StartGroup | WireType::EndGroup => return Err(DecodeError::Malformed),
     };
-    let payload = input.split_off(..length).ok_or(Error::DeserializeUnexpectedEnd)?;
+    let payload = input.split_off(..length).ok_or(DecodeError::Truncated)?;
     Ok(WireField { number, wire_type, payload })
 }
 

@@ -88,7 +88,7 @@ pub fn is_flat_record(bytes: &[u8]) -> bool {
 
 /// Encodes a record for the store.
 pub fn encode_record(record: &EventRecord<'_>) -> Vec<u8> {
-    postcard::to_extend(&flatten(record), vec![BASE_FORMAT]).expect("a vector has room for any record")
+    postcard::serialize_with_flavor(&flatten(record), vec![BASE_FORMAT]).expect("a vector has room for any record")
 }
 
 /// Decodes a stored record.
@@ -128,8 +128,7 @@ pub fn write_digest_content(event: &EventRecord<'_>, is_in_list: bool, bytes: &m
     }
     let EventRecord { timestamp_ms, item_id, event_type, value, session_id, recommendation_id, .. } = *event;
     let fields = (timestamp_ms, item_id, event_type, value, session_id, recommendation_id, event.position);
-    let extended = postcard::to_extend(&(fields, flat_context(event), event.import), std::mem::take(bytes));
-    *bytes = extended.expect("a vector has room for any record");
+    postcard::to_extend(&(fields, flat_context(event), event.import), bytes).expect("a vector has room for any record");
 }
 
 /// An event in a command or a message.

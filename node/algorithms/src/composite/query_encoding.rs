@@ -141,7 +141,7 @@ fn end_section(start: usize, bytes: &mut [u8]) {
 }
 
 fn write_field<T: Serialize>(field: &T, bytes: &mut Vec<u8>) {
-    postcard::to_io(field, bytes).expect("encoding into a Vec cannot fail");
+    postcard::to_extend(field, bytes).expect("encoding into a Vec cannot fail");
 }
 
 /// Reads a field from the start of `bytes`, and advances them. Returns `None` if it is malformed.

@@ -36,7 +36,7 @@ pub trait GlobalPart: Serialize + DeserializeOwned {
     /// Validates and encodes the part.
     fn encode(&self) -> Result<Vec<u8>, PartFormatError> {
         self.validate()?;
-        let body = postcard::to_stdvec(self).map_err(|_| PartFormatError::Corrupt("it cannot be encoded"))?;
+        let body = postcard::to_vec(self).map_err(|_| PartFormatError::Corrupt("it cannot be encoded"))?;
         Ok([&header(KIND_GLOBAL, Self::CODE)[..], &body].concat())
     }
 

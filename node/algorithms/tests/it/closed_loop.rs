@@ -130,7 +130,7 @@ fn with_shuffled_job(cluster: TrainingFixture) -> TrainingFixture {
     let network = cluster.network.clone();
     let cold_start_lines = [[[0.0f32; 3]; 4]; 2];
     let terms = docent_scoring::TermParameters::default();
-    let scorer = postcard::to_stdvec(&(VisitRankers::from(LinearRanker::default()), cold_start_lines, terms)).unwrap();
+    let scorer = postcard::to_vec(&(VisitRankers::from(LinearRanker::default()), cold_start_lines, terms)).unwrap();
     let ranker = ModelRanker::Learned(postcard::from_bytes(&scorer).unwrap());
     cluster.with_gate(Box::new(move |node, request| {
         let network = network.clone();

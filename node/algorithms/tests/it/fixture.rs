@@ -499,7 +499,7 @@ impl WorkerTransport for FakeTransport {
             if let Some(gate) = self.gate.get() {
                 gate(node, &request).await;
             }
-            let bytes = postcard::to_stdvec(&request).unwrap();
+            let bytes = postcard::to_vec(&request).unwrap();
             let deliver =
                 async || self.workers.get().unwrap()[&node].handle(postcard::from_bytes(&bytes).unwrap()).await;
             let response = deliver().await?;
@@ -509,13 +509,13 @@ impl WorkerTransport for FakeTransport {
             if lost {
                 return Err(TrainError::Peer { node, reason: "the response was lost".into() });
             }
-            Ok(postcard::from_bytes(&postcard::to_stdvec(&response).unwrap()).unwrap())
+            Ok(postcard::from_bytes(&postcard::to_vec(&response).unwrap()).unwrap())
         })
     }
 
     fn read(&self, node: u64, request: ReadBlobRequest, _: Duration) -> BoxFuture<'_, Result<BlobStream, TrainError>> {
         Box::pin(async move {
-            let bytes = postcard::to_stdvec(&request).unwrap();
+            let bytes = postcard::to_vec(&request).unwrap();
             let worker = &self.workers.get().unwrap()[&node];
             let open = async || worker.read(postcard::from_bytes(&bytes).unwrap()).await;
             let BlobStream { size_bytes, pages } = open().await?;

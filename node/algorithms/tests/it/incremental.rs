@@ -77,9 +77,8 @@ async fn an_incremental_version_has_the_same_bytes_on_any_workers_and_after_a_wo
         let expected = train(&reference, continuing(plan(single_node()), 6, &parent, 1)).await;
         assert!(expected.counts.held_out > 0 && expected.metrics["graph.recounted_items"] > 0.0);
         assert_ne!(hashes(&expected), hashes(&parent));
-        let encoded_ranker = |outcome: &JobResult| {
-            postcard::to_stdvec(&CompositeGlobal::decode(&outcome.global).unwrap().ranker).unwrap()
-        };
+        let encoded_ranker =
+            |outcome: &JobResult| postcard::to_vec(&CompositeGlobal::decode(&outcome.global).unwrap().ranker).unwrap();
         assert_eq!(encoded_ranker(&expected), encoded_ranker(&parent));
 
         let failure_points: [fn(&TrainRequest) -> bool; 3] = [

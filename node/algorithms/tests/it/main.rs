@@ -210,7 +210,7 @@ async fn lost_responses_and_broken_streams_change_nothing() {
         let drops_response = move |node: u64, request: &TrainRequest| {
             let is_sixth = counter.fetch_add(1, Ordering::Relaxed) % 6 == 5;
             let mut drop_counts = drop_counts.lock().unwrap();
-            let drop_count = drop_counts.entry((node, postcard::to_stdvec(request).unwrap())).or_default();
+            let drop_count = drop_counts.entry((node, postcard::to_vec(request).unwrap())).or_default();
             let should_drop = is_sixth && *drop_count < 2;
             *drop_count += u32::from(should_drop);
             should_drop

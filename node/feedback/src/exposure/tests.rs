@@ -143,6 +143,6 @@ fn a_signed_list_proves_one_showing_of_each_item() {
 
 #[test]
 fn the_trust_of_named_users_keeps_its_released_bytes() {
-    let encoded = postcard::to_extend(&[UserTrust::Established, UserTrust::Newcomer], Vec::<u8>::new()).unwrap();
-    assert_eq!(encoded, postcard::to_extend(&[false, true], Vec::<u8>::new()).unwrap());
+    let encoded = postcard::to_vec(&[UserTrust::Established, UserTrust::Newcomer]).unwrap();
+    assert_eq!(encoded, postcard::to_vec(&[false, true]).unwrap());
 }

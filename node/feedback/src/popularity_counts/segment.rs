@@ -72,14 +72,14 @@ pub fn encode_segment(entries: &[(&str, PopularityCounts)]) -> Bytes {
         if has_other_than_organic_likes(counts) {
             extension.organic_likes.extend(counts.buckets.iter().map(|bucket| bucket.organic_likes));
         }
-        bytes = postcard::to_extend(&(id, counts, extension), bytes).expect("writing to a vector cannot fail");
+        postcard::to_extend(&(id, counts, extension), &mut bytes).expect("writing to a vector cannot fail");
         if has_any_goals {
             let mut extension =
                 GoalsExtension { goals: Vec::new(), stores: counts.stores.as_deref().map(Cow::Borrowed) };
             if has_goals(counts) {
                 extension.goals.extend(counts.buckets.iter().map(|bucket| bucket.goals));
             }
-            bytes = postcard::to_extend(&extension, bytes).expect("writing to a vector cannot fail");
+            postcard::to_extend(&extension, &mut bytes).expect("writing to a vector cannot fail");
         }
     }
     bytes.into()

@@ -44,7 +44,7 @@ impl EventDetailsEncoder {
         self.sessions.clear();
         self.orders_by_session.clear();
         self.previous_session_number = 0;
-        // Draining allocates no more than the user needs, and keeps the buffer for the next one.
+        #[expect(clippy::drain_collect, reason = "it allocates no more than this user needs, and keeps the buffer")]
         self.contexts.drain(..).collect()
     }
 

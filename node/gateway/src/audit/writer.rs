@@ -209,9 +209,9 @@ impl AuditFile {
 /// size.
 fn end_torn_line(file: &dyn DiskFile) -> io::Result<u64> {
     let size = file.size()?;
-    let mut last_byte = [b'\n'];
+    let mut last_byte = *b"\n";
     file.read_at(&mut last_byte, size.saturating_sub(1))?;
-    if last_byte == [b'\n'] {
+    if last_byte == *b"\n" {
         return Ok(size);
     }
     file.write_at(b"\n", size)?;

@@ -138,7 +138,7 @@ impl IndexOverlay {
         use std::ops::Bound::{Excluded, Unbounded};
         let from = after.map_or(Unbounded, Excluded);
         let mut after = self.items.range::<str, _>((from, Unbounded));
-        after.find_map(|(id, item)| Some((id, item.vector.as_ref()?)).filter(|_| !self.taken_down.contains(&**id)))
+        after.find_map(|(id, item)| Some((id, item.vector.as_ref().filter(|_| !self.taken_down.contains(&**id))?)))
     }
 
     /// Returns the `k` best visible overlay items that are not excluded, by score and then id. `query` must have the

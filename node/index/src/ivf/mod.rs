@@ -156,7 +156,7 @@ impl LookupTables {
         let zero_entry = (usize::from(u16::MAX) / query.len() / 2).min(127) as f32;
         let unit = max_magnitude(query.iter().copied()) * MIDDLE_CODE / zero_entry;
         let mut entries = vec![AlignedBytes::default(); query.len().div_ceil(2)];
-        for (table, value) in entries.iter_mut().flat_map(|pair| pair.0.chunks_exact_mut(16)).zip(query) {
+        for (table, value) in entries.iter_mut().flat_map(|pair| pair.0.as_chunks_mut::<16>().0).zip(query) {
             let slope = value / unit;
             for (code, entry) in table.iter_mut().enumerate() {
                 *entry = round_to_byte(zero_entry + slope * (code as f32 - MIDDLE_CODE));

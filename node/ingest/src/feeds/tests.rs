@@ -59,7 +59,7 @@ fn read(content: impl AsRef<[u8]>) -> ReadFeed {
 }
 
 /// Returns the error that ends the reading of an XML document, if any.
-fn xml_error(content: &str) -> Option<String> {
+fn xml_error(content: impl AsRef<[u8]>) -> Option<String> {
     let (_dir, input) = temp_input(content);
     let mut source = open(input, FeedFormat::named(MERCHANT).unwrap(), &options(&[])).unwrap();
     std::iter::from_fn(|| source.next_row().transpose()).find_map(Result::err).map(|error| error.to_string())
@@ -330,6 +330,12 @@ fn an_atom_entry_is_read_in_its_declared_encoding_and_with_any_prefix() {
     let feed = read(document);
     assert_eq!([&feed.item("mug").title, &feed.item("mug").description], ["Grün", "A mug"]);
     assert_eq!(feed.attributes("mug", ["price", "link"]), ["9.90", "https://shop.example/?a=1&b=2"]);
+}
+
+#[test]
+fn an_xml_feed_in_an_undeclared_encoding_is_an_error_that_names_the_line() {
+    let error = xml_error(b"<rss><channel>\n<item><id>mug</id><title>Gr\xfcn</title></item></channel></rss>").unwrap();
+    assert!(error.contains(":2: the XML cannot be read: invalid UTF-8"), "{error}");
 }
 
 #[test]

@@ -23,10 +23,10 @@ const MAX_DEPTH: usize = 64;
 const HEAD_BYTES: u64 = 512;
 
 const DOCUMENT_STARTS: [&str; 6] = ["<?xml", "<rss", "<feed", "<rdf:", "<!--", "<!DOCTYPE"];
-const ROOT_ELEMENTS: [&[u8]; 3] = [b"rss", b"feed", b"RDF"];
-const ITEM_ELEMENTS: [&[u8]; 2] = [b"item", b"entry"];
+const ROOT_ELEMENTS: [&str; 3] = ["rss", "feed", "RDF"];
+const ITEM_ELEMENTS: [&str; 2] = ["item", "entry"];
 /// The end of the namespace of Google's elements. Feeds write it with both `http:` and `https:`.
-const GOOGLE_NAMESPACE: &[u8] = b"//base.google.com/ns/1.0";
+const GOOGLE_NAMESPACE: &str = "//base.google.com/ns/1.0";
 /// The elements that may contain markup of their own, whose text belongs to them.
 const TEXT_ELEMENTS: [&str; 4] = ["title", "description", "summary", "content"];
 /// The elements that an item may have several of. Their texts are joined with `|`.
@@ -58,7 +58,7 @@ pub(super) fn is_xml(input: &InputFile) -> Result<bool> {
 /// Returns the encoding that the document's declaration names. UTF-16 is recognized by its byte order mark instead.
 fn declared_encoding(head: &str) -> Option<&'static Encoding> {
     let Ok(Event::Decl(declaration)) = quick_xml::Reader::from_str(head).read_event() else { return None };
-    let encoding = Encoding::for_label(&declaration.encoding()?.ok()?)?;
+    let encoding = Encoding::for_label(declaration.encoding()?.ok()?.as_bytes())?;
     encoding.is_ascii_compatible().then_some(encoding)
 }
 
@@ -66,7 +66,7 @@ fn declared_encoding(head: &str) -> Option<&'static Encoding> {
 struct ChildElement {
     name: String,
     is_google: bool,
-    text: Vec<u8>,
+    text: String,
     has_children: bool,
 }
 
@@ -76,23 +76,27 @@ impl ChildElement {
             ResolveResult::Bound(namespace) => namespace.as_ref().ends_with(GOOGLE_NAMESPACE),
             ResolveResult::Unbound | ResolveResult::Unknown(_) => false,
         };
-        let is_google = is_google || tag.name().as_ref().starts_with(b"g:");
+        let is_google = is_google || tag.name().as_ref().starts_with("g:");
         // Other prefixes are kept, so that `media:title` is not taken for the title.
         let name = if is_google { tag.local_name().into_inner() } else { tag.name().into_inner() };
-        let name = String::from_utf8_lossy(name).into_owned();
-        ChildElement { name, is_google, text: atom_value(tag).unwrap_or_default().into_bytes(), has_children: false }
+        ChildElement {
+            name: name.to_owned(),
+            is_google,
+            text: atom_value(tag).unwrap_or_default(),
+            has_children: false,
+        }
     }
 }
 
 /// Returns the value of Atom's `<link href="...">` or `<category term="...">`.
 fn atom_value(tag: &BytesStart<'_>) -> Option<String> {
     let attribute = match tag.name().as_ref() {
-        b"link" => "href",
-        b"category" => "term",
+        "link" => "href",
+        "category" => "term",
         _ => return None,
     };
     let value = tag.try_get_attribute(attribute).ok()??.value;
-    Some(html_escape::decode_html_entities(std::str::from_utf8(&value).ok()?).into_owned())
+    Some(html_escape::decode_html_entities(&value).into_owned())
 }
 
 /// The item that is being read.
@@ -119,18 +123,18 @@ impl OpenItem {
             self.children.push(ChildElement::new(namespace, tag));
         } else if let Some(child) = self.children.last_mut() {
             child.has_children = true;
-            self.add_text(depth, b" ");
+            self.add_text(depth, " ");
         }
     }
 
     /// Adds text that is inside `depth` open elements.
-    fn add_text(&mut self, depth: usize, text: &[u8]) {
+    fn add_text(&mut self, depth: usize, text: &str) {
         if depth > self.depth
             && !self.is_too_large()
             && let Some(child) = self.children.last_mut()
         {
             self.bytes += text.len();
-            child.text.extend_from_slice(text);
+            child.text.push_str(text);
         }
     }
 
@@ -148,10 +152,6 @@ impl OpenItem {
                 warnings.record(format!("the element {name} is not used: it is not a single value"));
                 continue;
             }
-            let Ok(text) = String::from_utf8(text) else {
-                let message = "invalid UTF-8; give the file's encoding with --encoding, such as latin1";
-                return Err(RejectReason::for_field(name, message));
-            };
             match elements.iter_mut().find(|(known, _)| *known == name) {
                 None => elements.push((name, text.trim().to_owned())),
                 Some((_, earlier)) if earlier.is_empty() => text.trim().clone_into(earlier),
@@ -207,7 +207,11 @@ impl XmlItems {
                     &format!("a tag or a text is longer than {MAX_PIECE_BYTES} bytes"),
                 ));
             }
-            let event = event.map_err(|error| malformed(&self.name, line, &error.to_string()))?;
+            let event = event.map_err(|error| match error {
+                quick_xml::Error::Encoding(_) => malformed(&self.name, line, "invalid UTF-8")
+                    .with_hint("give the file's encoding with --encoding, such as latin1"),
+                error => malformed(&self.name, line, &error.to_string()),
+            })?;
             self.line += memchr::memchr_iter(b'\n', &buffer).count() as u64;
             match (event, &mut item) {
                 (Event::Start(_), _) if self.depth == MAX_DEPTH => {
@@ -227,8 +231,8 @@ impl XmlItems {
                 }
                 (Event::Text(text), Some(item)) => item.add_text(self.depth, &text),
                 (Event::CData(text), Some(item)) => item.add_text(self.depth, &text),
-                (Event::GeneralRef(reference), Some(item)) => item.add_text(self.depth, resolve(&reference).as_bytes()),
-                (Event::DocType(text), _) if String::from_utf8_lossy(&text).contains("<!ENTITY") => {
+                (Event::GeneralRef(reference), Some(item)) => item.add_text(self.depth, &resolve(&reference)),
+                (Event::DocType(text), _) if text.contains("<!ENTITY") => {
                     return Err(malformed(&self.name, line, "it declares entities, which are never expanded"));
                 }
                 (Event::Eof, _) if self.depth > 0 || !self.has_root => {
@@ -244,7 +248,7 @@ impl XmlItems {
     fn start_outer_element(&mut self, tag: &BytesStart<'_>, line: u64) -> Result<Option<OpenItem>> {
         let name = tag.local_name().into_inner();
         if self.depth == 0 && !ROOT_ELEMENTS.contains(&name) {
-            let root = shorten_quote(&String::from_utf8_lossy(name));
+            let root = shorten_quote(name);
             return Err(IngestError::unreadable(format!("{} is XML with the root element {root}", self.name))
                 .with_hint("the only XML that can be imported is a Google Merchant feed, as RSS or Atom"));
         }
@@ -264,6 +268,6 @@ fn resolve(reference: &BytesRef<'_>) -> String {
     if let Ok(Some(character)) = reference.resolve_char_ref() {
         return character.to_string();
     }
-    let name = String::from_utf8_lossy(reference);
-    resolve_xml_entity(&name).map_or_else(|| format!("&{name};"), str::to_owned)
+    let name: &str = reference;
+    resolve_xml_entity(name).map_or_else(|| format!("&{name};"), str::to_owned)
 }

@@ -251,12 +251,12 @@ impl CooccurrenceCounter {
     }
 
     /// Takes the sums and encodes them, followed by their numbers of users if those are counted.
-    fn take_encoded(&mut self) -> Result<Vec<u8>, postcard::Error> {
-        let encoded_sums = postcard::to_stdvec(self.take())?;
-        let Some(user_counts) = &mut self.user_counts else { return Ok(encoded_sums) };
+    fn take_encoded(&mut self) -> Vec<u8> {
+        let encoded_sums = postcard::to_vec(self.take()).expect("writing to a vector cannot fail");
+        let Some(user_counts) = &mut self.user_counts else { return encoded_sums };
         let users: Vec<u32> =
             self.taken.iter().map(|(item, _)| std::mem::take(&mut user_counts[*item as usize])).collect();
-        postcard::to_extend(&users, encoded_sums)
+        postcard::serialize_with_flavor(&users, encoded_sums).expect("writing to a vector cannot fail")
     }
 
     /// Adds the weights that one user gives to distinct items.
@@ -352,18 +352,17 @@ pub fn encode_counts(
     histories: &HistoryIndex,
     sources: &Range<usize>,
     counts_users: bool,
-) -> Result<Vec<Vec<u8>>, postcard::Error> {
-    let chunks = map_source_groups(threads, histories.item_count(), counts_users, sources, |counter, group| {
+) -> Vec<Vec<u8>> {
+    map_source_groups(threads, histories.item_count(), counts_users, sources, |counter, group| {
         let mut chunk = Vec::new();
         for source in group {
             counter.count(histories, source as u32);
-            let sums = counter.take_encoded()?;
-            chunk = postcard::to_extend(&sums.len(), chunk)?;
+            let sums = counter.take_encoded();
+            postcard::to_extend(&sums.len(), &mut chunk).expect("writing to a vector cannot fail");
             chunk.extend_from_slice(&sums);
         }
-        Ok(chunk)
-    });
-    chunks.into_iter().collect()
+        chunk
+    })
 }
 
 /// Splits the output of [`encode_counts`] into the sums of each source. Returns `None` if it is malformed.
@@ -450,7 +449,7 @@ mod tests {
             let expected = select_neighbours(1, &weighting(), &sources, Some(&index(all)), &[]).unwrap();
 
             let workers = by_worker.map(index);
-            let encoded = workers.each_ref().map(|worker| encode_counts(2, worker, &sources, false).unwrap().concat());
+            let encoded = workers.each_ref().map(|worker| encode_counts(2, worker, &sources, false).concat());
             let received = [(2, &encoded[2][..]), (1, &encoded[1][..]), (0, &encoded[0][..])];
             let with_users = select_neighbours(2, &weighting(), &sources, Some(&workers[0]), &received[..2]);
             prop_assert_eq!(&with_users.unwrap(), &expected);
@@ -480,7 +479,7 @@ mod tests {
         let sources = 0..4;
         let all_pairs = [(0, 1), (1, 0), (0, 2), (2, 0)];
         for (min_users, pair_count) in [(2, 4), (3, 2), (4, 0)] {
-            let counts = encode_counts(1, &remote, &sources, true).unwrap().concat();
+            let counts = encode_counts(1, &remote, &sources, true).concat();
             let weighting = weighting().with_min_users(min_users);
             let edges = select_neighbours(1, &weighting, &sources, Some(&local), &[(1, &counts)]).unwrap();
             assert_eq!(edges.len(), pair_count, "{min_users} users");

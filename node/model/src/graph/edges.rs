@@ -41,7 +41,7 @@ type BlockEntry = (u32, u32, f32);
 ///
 /// # Panics
 /// Panics unless the edges are sorted by source, and the ranges are consecutive and cover all targets.
-pub fn encode_blocks(edges: &[NumberedEdge], target_ranges: &[Range<usize>]) -> Result<Vec<Vec<u8>>, postcard::Error> {
+pub fn encode_blocks(edges: &[NumberedEdge], target_ranges: &[Range<usize>]) -> Vec<Vec<u8>> {
     let mut entries = vec![Vec::<BlockEntry>::new(); target_ranges.len()];
     let mut previous_sources = vec![0; target_ranges.len()];
     for edge in edges {
@@ -55,11 +55,11 @@ pub fn encode_blocks(edges: &[NumberedEdge], target_ranges: &[Range<usize>]) -> 
     let mut buffer = Vec::new();
     for entries in entries {
         buffer.clear();
-        buffer = postcard::to_extend(&entries, buffer)?;
+        postcard::to_extend(&entries, &mut buffer).expect("writing to a vector cannot fail");
         // A block is kept for the whole run, so it is copied to an allocation without spare capacity.
         blocks.push(buffer.clone());
     }
-    Ok(blocks)
+    blocks
 }
 
 /// Appends the edges of some concatenated blocks for the range `targets` to `edges`.
@@ -179,8 +179,8 @@ mod tests {
         fn concatenated_blocks_hold_the_edges_of_their_targets(edges in edges()) {
             let ranges = [0..0, 0..200, 200..200, 200..500];
             let (first_edges, last_edges) = edges.split_at(edges.len() / 2);
-            let first_blocks = encode_blocks(first_edges, &ranges).unwrap();
-            let last_blocks = encode_blocks(last_edges, &ranges).unwrap();
+            let first_blocks = encode_blocks(first_edges, &ranges);
+            let last_blocks = encode_blocks(last_edges, &ranges);
             for (index, targets) in ranges.iter().enumerate() {
                 let bytes = [&first_blocks[index][..], &last_blocks[index][..]].concat();
                 let mut decoded = Vec::new();
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn an_edge_outside_the_ranges_or_with_an_invalid_weight_is_rejected() {
         let decode = |source, target, weight| {
-            let blocks = encode_blocks(&[NumberedEdge { source, target, weight }], &[0..10, 10..30]).unwrap();
+            let blocks = encode_blocks(&[NumberedEdge { source, target, weight }], &[0..10, 10..30]);
             decode_blocks(7, &blocks[1], &(2..5), &(10..20), &mut Vec::new())
         };
         assert_eq!(decode(4, 19, 1.0), Ok(()));

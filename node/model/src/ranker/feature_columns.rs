@@ -69,7 +69,7 @@ mod tests {
                 std::array::from_fn(|feature| if feature % 9 == 2 { (candidate * feature) as f32 } else { 0.5 })
             });
             let example = RankingExample { candidates: candidates.collect(), ..RankingExample::default() };
-            let bytes = postcard::to_stdvec(&example).unwrap();
+            let bytes = postcard::to_vec(&example).unwrap();
             assert_eq!(postcard::from_bytes::<RankingExample>(&bytes).unwrap().candidates, example.candidates);
             assert!(
                 bytes.len() < 4 * (FEATURE_COUNT + FEATURE_COUNT.div_ceil(9) * count) + 24,

@@ -25,7 +25,7 @@ const PURCHASE_PERCENT: u64 = 25;
 /// Sends one visitor after another, until the future is dropped. An outage is reported once.
 pub(super) async fn simulate(cluster: &ClusterClient) {
     let mut is_failing = false;
-    for number in 1.. {
+    for number in 1..=u64::MAX {
         let result = InventedVisitor::new(number).visit(cluster).await;
         if !is_failing && let Err(failure) = &result {
             output::print_note(format!("an invented visitor could not shop: {}", failure.error.message));

@@ -41,7 +41,7 @@ mod tests {
         #[test]
         fn indexes_round_trip_in_about_one_byte_each(indexes in prop::collection::btree_set(0u32..2_000, 0..500)) {
             let keys = Keys(indexes.into_iter().collect());
-            let bytes = postcard::to_stdvec(&keys).unwrap();
+            let bytes = postcard::to_vec(&keys).unwrap();
             // Below 2,000, at most 15 differences can exceed 127.
             prop_assert!(bytes.len() <= 2 + keys.0.len() + 15);
             prop_assert_eq!(postcard::from_bytes::<Keys>(&bytes).unwrap(), keys);
@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn indexes_that_do_not_ascend_are_rejected() {
         for indexes in [vec![3, 3], vec![4, 2], vec![1, 7, 0]] {
-            let bytes = postcard::to_stdvec(&Keys(indexes.clone())).unwrap();
+            let bytes = postcard::to_vec(&Keys(indexes.clone())).unwrap();
             assert!(postcard::from_bytes::<Keys>(&bytes).is_err(), "{indexes:?}");
         }
     }

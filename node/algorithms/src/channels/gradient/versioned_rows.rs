@@ -142,8 +142,8 @@ mod tests {
                     continue;
                 }
                 let view = versioned.view_at(2, version).unwrap();
-                for (row_index, row) in (0..).zip(rows.chunks_exact(2)) {
-                    prop_assert_eq!(view.row(row_index), Some(row), "row {} at version {}", row_index, version);
+                for (row_index, row) in (0..).zip(rows.as_chunks::<2>().0) {
+                    prop_assert_eq!(view.row(row_index), Some(&row[..]), "row {} at version {}", row_index, version);
                 }
                 prop_assert_eq!(view.row(6), None);
             }

@@ -166,7 +166,7 @@ struct RecountSelection {
 #[derive(Default)]
 struct ServedCounts {
     sources: Range<usize>,
-    chunks: Arc<OnceLock<Result<Vec<Bytes>, TrainError>>>,
+    chunks: Arc<OnceLock<Vec<Bytes>>>,
 }
 
 /// Encoded blocks of edges, each with the node that sent it.
@@ -433,7 +433,7 @@ impl NeighbourWorker {
             let received: Vec<(u64, &[u8])> = received.iter().map(|(node, bytes)| (*node, &bytes[..])).collect();
             let edges =
                 graph::select_neighbours(threads, &weighting, &sources, histories, &received).map_err(malformed)?;
-            into_bytes(graph::encode_blocks(&edges, &target_ranges))
+            Ok(into_bytes(graph::encode_blocks(&edges, &target_ranges)))
         };
         self.session.compute(work).await?
     }
@@ -539,7 +539,7 @@ impl NeighbourWorker {
                 counts_users,
             ))
         };
-        self.session.compute(move || chunks.get_or_init(count).clone()).await?.map(BlobContent::Chunks)
+        self.session.compute(move || chunks.get_or_init(count).clone()).await.map(BlobContent::Chunks)
     }
 
     /// Serves [`GraphBlob::Fingerprints`].
@@ -631,9 +631,8 @@ fn malformed(error: MalformedData) -> TrainError {
     TrainError::Malformed { node: error.sender, reason: error.to_string() }
 }
 
-fn into_bytes(encoded: Result<Vec<Vec<u8>>, postcard::Error>) -> Result<Vec<Bytes>, TrainError> {
-    let buffers = encoded.map_err(|error| TrainError::Internal(format!("cannot encode item pairs: {error}")))?;
-    Ok(buffers.into_iter().map(Bytes::from).collect())
+fn into_bytes(buffers: Vec<Vec<u8>>) -> Vec<Bytes> {
+    buffers.into_iter().map(Bytes::from).collect()
 }
 
 /// Appends the edges of `blocks`, which point to `targets`, to `edges`.

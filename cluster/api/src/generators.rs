@@ -232,7 +232,7 @@ mod tests {
     fn a_time_has_the_format_in_which_responses_give_it() {
         let schemas = served_schemas();
         for (name, field, format) in [("Event", "timestamp", "int64"), ("Item", "published", "date-time")] {
-            let reference = schemas[name]["properties"][field]["oneOf"][1]["$ref"].as_str().unwrap();
+            let reference = schemas[name]["properties"][field]["oneOf"][0]["$ref"].as_str().unwrap();
             assert_eq!(schemas[reference.trim_start_matches(SCHEMA_REFERENCE_PREFIX)]["format"], format);
         }
     }

@@ -1951,14 +1951,14 @@ export interface components {
        */
       difference: number;
       direction: components["schemas"]["DifferenceDirection"];
-      fixed_interval?: null | components["schemas"]["ConfidenceInterval"];
-      interval?: null | components["schemas"]["ConfidenceInterval"];
+      fixed_interval?: components["schemas"]["ConfidenceInterval"] | null;
+      interval?: components["schemas"]["ConfidenceInterval"] | null;
       /**
        * Format: double
        * @description `difference` as a fraction of the control's mean. Null unless that is positive.
        */
       lift?: number | null;
-      lift_interval?: null | components["schemas"]["ConfidenceInterval"];
+      lift_interval?: components["schemas"]["ConfidenceInterval"] | null;
     };
     /** @description One arm's differences from the control at one time. */
     ArmDifferences: {
@@ -1971,7 +1971,7 @@ export interface components {
     };
     /** @description One metric of one arm. */
     ArmMetric: {
-      comparison?: null | components["schemas"]["ArmComparison"];
+      comparison?: components["schemas"]["ArmComparison"] | null;
       /**
        * Format: double
        * @description Mean over the arm's users, including those who did nothing. Outliers are capped here and in `comparison`.
@@ -2092,13 +2092,13 @@ export interface components {
     };
     /** @description The schedule of backups and their latest outcomes. */
     BackupStatus: {
-      failure?: null | components["schemas"]["BackupFailure"];
+      failure?: components["schemas"]["BackupFailure"] | null;
       /**
        * Format: int64
        * @description Seconds between scheduled backups, or 0 without a schedule.
        */
       interval_s: number;
-      last_success?: null | components["schemas"]["CompletedBackup"];
+      last_success?: components["schemas"]["CompletedBackup"] | null;
       /**
        * Format: int64
        * @description Age in seconds at which scheduled backups are removed, or 0 without a schedule.
@@ -2121,7 +2121,7 @@ export interface components {
     BasketEvent: {
       /** @description Id of the item. */
       item_id: components["schemas"]["Id"];
-      timestamp?: null | components["schemas"]["Timestamp"];
+      timestamp?: components["schemas"]["Timestamp"] | null;
       /** @description Event type, whose meaning the schema defines. Default: a like that hides the item, as in `item_ids`. */
       type?: string | null;
       /**
@@ -2134,7 +2134,7 @@ export interface components {
     BatchBasketEvent: {
       /** @description Id of the item. */
       item_id: components["schemas"]["Id"];
-      timestamp?: null | components["schemas"]["Timestamp"];
+      timestamp?: components["schemas"]["Timestamp"] | null;
       /** @description Event type, whose meaning the schema defines. Default: a like that hides the item, as in `item_ids`. */
       type?: string | null;
       /**
@@ -2153,7 +2153,7 @@ export interface components {
       factor: number;
       /** @description Expression in the language of `filter`. */
       filter: string;
-      when?: null | components["schemas"]["BatchRuleCondition"];
+      when?: components["schemas"]["BatchRuleCondition"] | null;
     };
     /** @description `Cap` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
     BatchCap: {
@@ -2164,7 +2164,7 @@ export interface components {
        * @description Maximum number of items for each value, 1 to 1,000.
        */
       max: number;
-      when?: null | components["schemas"]["BatchRuleCondition"];
+      when?: components["schemas"]["BatchRuleCondition"] | null;
       /**
        * Format: int64
        * @description Applies the cap to this many first positions, 1 to 100, counted across pages. Default: to each page separately.
@@ -2177,7 +2177,7 @@ export interface components {
       context?: {
         [key: string]: components["schemas"]["AttributeValue"];
       };
-      event_id?: null | components["schemas"]["BatchId"];
+      event_id?: components["schemas"]["BatchId"] | null;
       /**
        * Format: int64
        * @description Number of the import that stored the event, counted from 1. Ignored in requests.
@@ -2192,8 +2192,8 @@ export interface components {
       position?: number | null;
       /** @description The `recommendation_id` of the response that recommended the item. */
       recommendation_id?: string | null;
-      session_id?: null | components["schemas"]["BatchId"];
-      timestamp?: null | components["schemas"]["Timestamp"];
+      session_id?: components["schemas"]["BatchId"] | null;
+      timestamp?: components["schemas"]["Timestamp"] | null;
       /** @description Event type, 1 to 64 bytes. The schema defines its meaning. Default: `view`. */
       type?: string | null;
       /** @description Id of the user. A visitor's event may have only a `session_id`, and is then that of the user `session:ID`. */
@@ -2208,7 +2208,7 @@ export interface components {
     BatchFilterRule: {
       /** @description Expression in the language of `filter`. */
       filter: string;
-      when?: null | components["schemas"]["BatchRuleCondition"];
+      when?: components["schemas"]["BatchRuleCondition"] | null;
     };
     /** @description An id in a batch. If it is empty or too long, its entry gets an error as its result. */
     BatchId: string | number;
@@ -2220,8 +2220,8 @@ export interface components {
       positions?: number[];
       /** @description The `recommendation_id` of the list. */
       recommendation_id: string;
-      session_id?: null | components["schemas"]["BatchId"];
-      timestamp?: null | components["schemas"]["Timestamp"];
+      session_id?: components["schemas"]["BatchId"] | null;
+      timestamp?: components["schemas"]["Timestamp"] | null;
       /** @description Id of the user. A visitor may have only a `session_id`, and is then the user `session:ID`. */
       user_id?: components["schemas"]["BatchId"];
     };
@@ -2237,12 +2237,12 @@ export interface components {
       partial?: boolean;
       /** @description Money that was paid back. */
       refunds?: components["schemas"]["BatchOrderRefund"][];
-      status?: null | components["schemas"]["OrderStatus"];
-      store?: null | components["schemas"]["BatchId"];
-      timestamp?: null | components["schemas"]["Timestamp"];
-      updated_at?: null | components["schemas"]["Timestamp"];
-      user_id?: null | components["schemas"]["BatchId"];
-      visitor_id?: null | components["schemas"]["BatchId"];
+      status?: components["schemas"]["OrderStatus"] | null;
+      store?: components["schemas"]["BatchId"] | null;
+      timestamp?: components["schemas"]["Timestamp"] | null;
+      updated_at?: components["schemas"]["Timestamp"] | null;
+      user_id?: components["schemas"]["BatchId"] | null;
+      visitor_id?: components["schemas"]["BatchId"] | null;
     };
     /** @description `OrderLine` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
     BatchOrderLine: {
@@ -2254,7 +2254,7 @@ export interface components {
       is_unchosen?: boolean;
       /** @description Id of the item. */
       item_id: components["schemas"]["BatchId"];
-      line_id?: null | components["schemas"]["BatchId"];
+      line_id?: components["schemas"]["BatchId"] | null;
       /**
        * Format: float
        * @description What was paid for all units, after discounts.
@@ -2272,7 +2272,7 @@ export interface components {
       quantity?: number | null;
       /** @description The `recommendation_id` of the response that recommended the item. */
       recommendation_id?: string | null;
-      status?: null | components["schemas"]["OrderStatus"];
+      status?: components["schemas"]["OrderStatus"] | null;
     };
     /** @description `OrderRefund` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
     BatchOrderRefund: {
@@ -2281,10 +2281,10 @@ export interface components {
        * @description Default: all that was paid for the item or the order.
        */
       amount?: number | null;
-      item_id?: null | components["schemas"]["BatchId"];
+      item_id?: components["schemas"]["BatchId"] | null;
       /** @description Id of the refund within its order. Sending it again corrects the refund. */
       refund_id: components["schemas"]["BatchId"];
-      timestamp?: null | components["schemas"]["Timestamp"];
+      timestamp?: components["schemas"]["Timestamp"] | null;
     };
     /** @description `Pin` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
     BatchPin: {
@@ -2295,7 +2295,7 @@ export interface components {
        * @description Position from 1 to 1,000, counted across pages.
        */
       position: number;
-      when?: null | components["schemas"]["BatchRuleCondition"];
+      when?: components["schemas"]["BatchRuleCondition"] | null;
     };
     /**
      * @description `RecommendRequest` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds.
@@ -2319,7 +2319,7 @@ export interface components {
      *     }
      */
     BatchRecommendRequest: {
-      at?: null | components["schemas"]["Timestamp"];
+      at?: components["schemas"]["Timestamp"] | null;
       /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
       backfill?: boolean | null;
       /** @description Factors for the odds that some items are chosen; at most 6. */
@@ -2376,10 +2376,10 @@ export interface components {
       filters?: components["schemas"]["BatchFilterRule"][] | null;
       /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
       include_seen?: boolean | null;
-      item_id?: null | components["schemas"]["BatchId"];
+      item_id?: components["schemas"]["BatchId"] | null;
       /** @description A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first. */
       item_ids?: components["schemas"]["BatchId"][] | null;
-      list?: null | components["schemas"]["ListKind"];
+      list?: components["schemas"]["ListKind"] | null;
       /**
        * Format: int64
        * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
@@ -2410,7 +2410,7 @@ export interface components {
       serendipity?: number | null;
       /** @description The `session` of an earlier response. This response is then at least as fresh. */
       session?: string | null;
-      session_id?: null | components["schemas"]["BatchId"];
+      session_id?: components["schemas"]["BatchId"] | null;
       /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
       shown?: boolean | null;
       /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. Must be a name of 1 to 64 bytes. */
@@ -2420,7 +2420,7 @@ export interface components {
        * @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. Must be a number from 0 to 1.
        */
       trials?: number | null;
-      user_id?: null | components["schemas"]["BatchId"];
+      user_id?: components["schemas"]["BatchId"] | null;
       /** @description The user's vector, for a version with imported vectors of the same length. It needs no `user_id`. */
       user_vector?: number[] | null;
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
@@ -2440,14 +2440,14 @@ export interface components {
        * @description Fraction of all positions, 0.001 to 1, counted across pages.
        */
       share?: number | null;
-      when?: null | components["schemas"]["BatchRuleCondition"];
+      when?: components["schemas"]["BatchRuleCondition"] | null;
     };
     /** @description `RuleCondition` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
     BatchRuleCondition: {
       /** @description Filter expression about the viewed item, the user or the history, such as `item.id == 'i7'`. */
       condition?: string | null;
-      from?: null | components["schemas"]["TextTimestamp"];
-      until?: null | components["schemas"]["TextTimestamp"];
+      from?: components["schemas"]["TextTimestamp"] | null;
+      until?: components["schemas"]["TextTimestamp"] | null;
     };
     /**
      * @description Items that are never recommended to a user.
@@ -2472,7 +2472,7 @@ export interface components {
       factor: number;
       /** @description Expression in the language of `filter`. */
       filter: string;
-      when?: null | components["schemas"]["RuleCondition"];
+      when?: components["schemas"]["RuleCondition"] | null;
     };
     /** @description Where the browser SDK sends its messages. */
     BrowserSdkDestination: {
@@ -2511,10 +2511,10 @@ export interface components {
       collection?: string | null;
       /** @description Origins from which the console may load item pictures (`gateway.console_image_origins`). */
       image_origins: string[];
-      key?: null | components["schemas"]["CallerKey"];
+      key?: components["schemas"]["CallerKey"] | null;
       /** @description Names of the operations that these roles allow, such as `start_training`. */
       operations: string[];
-      person?: null | components["schemas"]["CallerPerson"];
+      person?: components["schemas"]["CallerPerson"] | null;
       /** @description Names of the caller's roles. `admin` includes all others. */
       roles: string[];
     };
@@ -2541,7 +2541,7 @@ export interface components {
        * @description Maximum number of items for each value, 1 to 1,000.
        */
       max: number;
-      when?: null | components["schemas"]["RuleCondition"];
+      when?: components["schemas"]["RuleCondition"] | null;
       /**
        * Format: int32
        * @description Applies the cap to this many first positions, 1 to 100, counted across pages. Default: to each page separately.
@@ -2652,7 +2652,7 @@ export interface components {
     };
     /** @description The state of the cluster, as the responding node knows it. */
     Cluster: {
-      backups?: null | components["schemas"]["BackupStatus"];
+      backups?: components["schemas"]["BackupStatus"] | null;
       /** @description Id of the cluster, 32 hexadecimal digits; `null` until the cluster is bootstrapped. */
       cluster_id?: string | null;
       coordinators: components["schemas"]["Member"][];
@@ -2690,7 +2690,7 @@ export interface components {
       nodes: components["schemas"]["Member"][];
       /** @description Problems that need an operator's attention, most severe first. */
       problems: components["schemas"]["HealthProblem"][];
-      purge?: null | components["schemas"]["PurgeStatus"];
+      purge?: components["schemas"]["PurgeStatus"] | null;
       /**
        * Format: int32
        * @description Number of replicas of each shard.
@@ -2729,7 +2729,7 @@ export interface components {
       pseudonym_scope: string;
       /** @description `active`, `restoring` or `dropped`. */
       state: string;
-      usage?: null | components["schemas"]["CollectionUsage"];
+      usage?: components["schemas"]["CollectionUsage"] | null;
       /** Format: int32 */
       user_shards: number;
     };
@@ -2879,7 +2879,7 @@ export interface components {
        *     show one variant of each product, hide whole products, and learn from all variants together.
        */
       product_attribute?: string | null;
-      recommendations?: null | components["schemas"]["RecommendationStoreSettings"];
+      recommendations?: components["schemas"]["RecommendationStoreSettings"] | null;
       /**
        * Format: int64
        * @description Revision, which increases with each change. A request that names a revision other than the current one is
@@ -3450,7 +3450,7 @@ export interface components {
       context?: {
         [key: string]: components["schemas"]["AttributeValue"];
       };
-      event_id?: null | components["schemas"]["EventId"];
+      event_id?: components["schemas"]["EventId"] | null;
       /**
        * Format: int64
        * @description Number of the import that stored the event, counted from 1. Ignored in requests.
@@ -3465,8 +3465,8 @@ export interface components {
       position?: number | null;
       /** @description The `recommendation_id` of the response that recommended the item. */
       recommendation_id?: string | null;
-      session_id?: null | components["schemas"]["Id"];
-      timestamp?: null | components["schemas"]["Timestamp"];
+      session_id?: components["schemas"]["Id"] | null;
+      timestamp?: components["schemas"]["Timestamp"] | null;
       /** @description Event type, 1 to 64 bytes. The schema defines its meaning. Default: `view`. */
       type?: string | null;
       /** @description Id of the user. A visitor's event may have only a `session_id`, and is then that of the user `session:ID`. */
@@ -3504,7 +3504,7 @@ export interface components {
       /** @default [] */
       session_id?: (string | null)[];
       /** @default [] */
-      timestamp?: (null | components["schemas"]["Timestamp"])[];
+      timestamp?: (components["schemas"]["Timestamp"] | null)[];
       /** @default [] */
       type?: (string | null)[];
       /** @default [] */
@@ -3516,7 +3516,7 @@ export interface components {
     EventId: string | number;
     /** @description Result of one event. */
     EventResult: {
-      error?: null | components["schemas"]["ErrorDetail"];
+      error?: components["schemas"]["ErrorDetail"] | null;
       /** @description For an accepted event, its position in the log of the user's shard, such as `users/3@42`. */
       log_position?: string | null;
       outcome: components["schemas"]["IngestOutcome"];
@@ -3637,7 +3637,7 @@ export interface components {
        * @description End, in milliseconds since 1970.
        */
       ended_ms?: number | null;
-      guardrail?: null | components["schemas"]["ExperimentMetric"];
+      guardrail?: components["schemas"]["ExperimentMetric"] | null;
       /** @description Differences from the control over time, oldest first. The last entry has the current figures. */
       history: components["schemas"]["ExperimentHistoryPoint"][];
       /** @description True if the figures were counted after the end. They never change again. */
@@ -3807,7 +3807,7 @@ export interface components {
      *     }
      */
     ExplainPreviewRequest: {
-      draft?: null | components["schemas"]["Scenario"];
+      draft?: components["schemas"]["Scenario"] | null;
       /** @description Id of the item to explain. */
       item_id: components["schemas"]["Id"];
       request: components["schemas"]["RecommendRequest"];
@@ -3840,7 +3840,7 @@ export interface components {
        *     first 1,000.
        */
       rank?: number | null;
-      scored?: null | components["schemas"]["RecommendedItem"];
+      scored?: components["schemas"]["RecommendedItem"] | null;
       verdict: components["schemas"]["ExplainVerdict"];
     };
     /** @description The arm of a person in an experiment. */
@@ -3865,7 +3865,7 @@ export interface components {
        * @description Time of the person's first list in the experiment, in milliseconds since 1970.
        */
       enrolled_ms: number;
-      experiment?: null | components["schemas"]["ExperimentRef"];
+      experiment?: components["schemas"]["ExperimentRef"] | null;
     };
     /** @description What remains of an erasure. */
     ExportedErasure: {
@@ -4003,7 +4003,7 @@ export interface components {
     FilterRule: {
       /** @description Expression in the language of `filter`. */
       filter: string;
-      when?: null | components["schemas"]["RuleCondition"];
+      when?: components["schemas"]["RuleCondition"] | null;
     };
     /** @description The result of finalizing an upgrade. */
     FinalizeUpgradeResponse: {
@@ -4030,7 +4030,7 @@ export interface components {
       member?: number | null;
       /** @description Description of the problem and its consequences. */
       message: string;
-      severity?: null | components["schemas"]["ProblemSeverity"];
+      severity?: components["schemas"]["ProblemSeverity"] | null;
       /** @description The affected shard, such as `users/3`. */
       shard?: string | null;
       /** @description Heading for all problems of this kind. */
@@ -4140,7 +4140,7 @@ export interface components {
        * @description Number of chunks that were sent.
        */
       chunks: number;
-      samples?: null | components["schemas"]["RankerSamples"];
+      samples?: components["schemas"]["RankerSamples"] | null;
       /** @description Settings of the job. Its algorithm follows from the upload. */
       settings?: components["schemas"]["TrainSettings"];
     };
@@ -4148,7 +4148,7 @@ export interface components {
     ImportPreview: {
       /** @description The first 200 columns, or keys of the first JSON objects. */
       columns: components["schemas"]["PreviewColumn"][];
-      content?: null | components["schemas"]["FileContent"];
+      content?: components["schemas"]["FileContent"] | null;
       /** @description `movielens` for a file that is read as `docent import movielens` reads it. */
       dataset?: string | null;
       /** @description Field delimiter of a CSV file. */
@@ -4173,10 +4173,10 @@ export interface components {
       is_doubtful?: boolean;
       /** @description The first 10 items as they would be stored. */
       items: components["schemas"]["Item"][];
-      kind?: null | components["schemas"]["ImportKind"];
+      kind?: components["schemas"]["ImportKind"] | null;
       /** @description Defaults and inferences that the import would use. */
       notes: string[];
-      orders?: null | components["schemas"]["OrderSummary"];
+      orders?: components["schemas"]["OrderSummary"] | null;
       /** @description The one of `parts` that is shown. Default: the first. */
       part?: string | null;
       /** @description The sheets of a workbook or the files of a zip archive, if it has several. */
@@ -4256,7 +4256,7 @@ export interface components {
      *     }
      */
     IngestEventsRequest: {
-      columns?: null | components["schemas"]["EventColumns"];
+      columns?: components["schemas"]["EventColumns"] | null;
       /**
        * @description Whether the write may wait up to a second to share its cost with others. The response still comes only when the
        *     events are durable. Default: false.
@@ -4375,7 +4375,7 @@ export interface components {
       attributes?: {
         [key: string]: components["schemas"]["AttributeValue"];
       };
-      available_from?: null | components["schemas"]["TextTimestamp"];
+      available_from?: components["schemas"]["TextTimestamp"] | null;
       /** @description Categories, at most 64 of 1 to 256 bytes. */
       categories?: string[];
       /** @description Description, at most 262,144 bytes. */
@@ -4385,11 +4385,11 @@ export interface components {
        * @description Number of stored events for the item, as last counted.
        */
       readonly events?: number | null;
-      expires_at?: null | components["schemas"]["TextTimestamp"];
+      expires_at?: components["schemas"]["TextTimestamp"] | null;
       /** @description Whether the item is taken down, which hides it from all recommendations until it is restored. */
       readonly is_taken_down?: boolean | null;
-      item_id?: null | components["schemas"]["Id"];
-      published?: null | components["schemas"]["TextTimestamp"];
+      item_id?: components["schemas"]["Id"] | null;
+      published?: components["schemas"]["TextTimestamp"] | null;
       /**
        * @description Time of the take-down, in RFC 3339 format. Only a read of a single item has it, and only if a take-down call hid
        *     the item, not an import.
@@ -4413,14 +4413,14 @@ export interface components {
       attributes?: {
         [key: string]: components["schemas"]["AttributeChange"];
       };
-      available_from?: null | components["schemas"]["TextTimestamp"];
+      available_from?: components["schemas"]["TextTimestamp"] | null;
       /** @description New categories, which replace all previous ones. */
       categories?: string[] | null;
       /** @description New description. */
       description?: string | null;
-      expires_at?: null | components["schemas"]["TextTimestamp"];
-      item_id?: null | components["schemas"]["Id"];
-      published?: null | components["schemas"]["TextTimestamp"];
+      expires_at?: components["schemas"]["TextTimestamp"] | null;
+      item_id?: components["schemas"]["Id"] | null;
+      published?: components["schemas"]["TextTimestamp"] | null;
       /**
        * @description Code of a store or market. The change then lists the item there, and sets only that store's `attributes`, which
        *     may have 1,024 bytes. Removing the attribute `store_code` removes the item from the store.
@@ -4473,9 +4473,9 @@ export interface components {
       full_run_reason?: string | null;
       /** Format: int64 */
       id: number;
-      imported_ranker?: null | components["schemas"]["ModelImport"];
-      imported_vectors?: null | components["schemas"]["ModelImport"];
-      progress?: null | components["schemas"]["JobProgress"];
+      imported_ranker?: components["schemas"]["ModelImport"] | null;
+      imported_vectors?: components["schemas"]["ModelImport"] | null;
+      progress?: components["schemas"]["JobProgress"] | null;
       /** @description The final progress of each phase and epoch, oldest first. Present only for the latest ten jobs. */
       progress_history?: components["schemas"]["ProgressSample"][];
       /**
@@ -4602,8 +4602,8 @@ export interface components {
       positions?: number[];
       /** @description The `recommendation_id` of the list. */
       recommendation_id: string;
-      session_id?: null | components["schemas"]["Id"];
-      timestamp?: null | components["schemas"]["Timestamp"];
+      session_id?: components["schemas"]["Id"] | null;
+      timestamp?: components["schemas"]["Timestamp"] | null;
       /** @description Id of the user. A visitor may have only a `session_id`, and is then the user `session:ID`. */
       user_id?: components["schemas"]["Id"];
     };
@@ -4645,7 +4645,7 @@ export interface components {
     };
     /** @description The quality of one kind of list on held-out events, without a scenario's rules. `popular` is a new visitor's list. */
     ListQuality: {
-      baseline?: null | components["schemas"]["QualityBaseline"];
+      baseline?: components["schemas"]["QualityBaseline"] | null;
       list: components["schemas"]["ListKind"];
       /** @description The comparison in one sentence, or the reason why there is none. */
       text: string;
@@ -4654,7 +4654,7 @@ export interface components {
        * @description From 0 to 1, or null if it was not measured. The values of different kinds cannot be compared.
        */
       value?: number | null;
-      verdict?: null | components["schemas"]["BaselineVerdict"];
+      verdict?: components["schemas"]["BaselineVerdict"] | null;
     };
     /** @description All scenarios. */
     ListScenariosResponse: {
@@ -4716,7 +4716,7 @@ export interface components {
     };
     /** @description A coordinator or a node. */
     Member: {
-      build?: null | components["schemas"]["MemberBuild"];
+      build?: components["schemas"]["MemberBuild"] | null;
       /**
        * Format: int64
        * @description Id of the member. Ids are never reused.
@@ -4741,7 +4741,7 @@ export interface components {
        * @description For a member that is down, the age of its last heartbeat. Absent if the leading coordinator has never had one.
        */
       seconds_since_last_seen?: number | null;
-      state?: null | components["schemas"]["NodeState"];
+      state?: components["schemas"]["NodeState"] | null;
       /** @description Failure zone. The replicas of a shard are spread across zones. */
       zone: string;
     };
@@ -4798,7 +4798,7 @@ export interface components {
        * @description The arm's mean per user minus the control's.
        */
       difference: number;
-      interval?: null | components["schemas"]["ConfidenceInterval"];
+      interval?: components["schemas"]["ConfidenceInterval"] | null;
     };
     /** @description How long an experiment would need if this metric decided it, and what it would prove. */
     MetricForecast: {
@@ -4823,8 +4823,8 @@ export interface components {
       global: components["schemas"]["ModelPart"];
       /** @description Reason that automatic activation was withheld, for example that this version is worse than the live one. */
       held_back?: string | null;
-      imported_ranker?: null | components["schemas"]["ModelImport"];
-      imported_vectors?: null | components["schemas"]["ModelImport"];
+      imported_ranker?: components["schemas"]["ModelImport"] | null;
+      imported_vectors?: components["schemas"]["ModelImport"] | null;
       /** @description True for the version that was live before, to which a rollback returns. */
       is_rollback_target?: boolean;
       /**
@@ -4845,7 +4845,7 @@ export interface components {
       parent?: number | null;
       /** @description Files with the user and item rows, by slot range. */
       parts: components["schemas"]["ModelPart"][];
-      quality?: null | components["schemas"]["ModelQuality"];
+      quality?: components["schemas"]["ModelQuality"] | null;
       /** @description Settings that it was trained with. */
       settings: components["schemas"]["TrainSettings"];
       /** @description Lifecycle stage. */
@@ -4961,7 +4961,7 @@ export interface components {
     /** @description A model's quality on held-out data beside that of simpler rankings, all measured on the same users. */
     ModelQuality: {
       baselines: components["schemas"]["QualityBaseline"][];
-      headline?: null | components["schemas"]["ModelHeadline"];
+      headline?: components["schemas"]["ModelHeadline"] | null;
       /** @description What is measured: `ndcg@20`. If the job replayed requests, all values come from the replay. */
       metric: string;
       /**
@@ -5051,12 +5051,12 @@ export interface components {
       partial?: boolean;
       /** @description Money that was paid back. */
       refunds?: components["schemas"]["OrderRefund"][];
-      status?: null | components["schemas"]["OrderStatus"];
-      store?: null | components["schemas"]["Id"];
-      timestamp?: null | components["schemas"]["Timestamp"];
-      updated_at?: null | components["schemas"]["Timestamp"];
-      user_id?: null | components["schemas"]["Id"];
-      visitor_id?: null | components["schemas"]["Id"];
+      status?: components["schemas"]["OrderStatus"] | null;
+      store?: components["schemas"]["Id"] | null;
+      timestamp?: components["schemas"]["Timestamp"] | null;
+      updated_at?: components["schemas"]["Timestamp"] | null;
+      user_id?: components["schemas"]["Id"] | null;
+      visitor_id?: components["schemas"]["Id"] | null;
     };
     /** @description A product of an order. */
     OrderLine: {
@@ -5068,7 +5068,7 @@ export interface components {
       is_unchosen?: boolean;
       /** @description Id of the item. */
       item_id: components["schemas"]["Id"];
-      line_id?: null | components["schemas"]["Id"];
+      line_id?: components["schemas"]["Id"] | null;
       /**
        * Format: float
        * @description What was paid for all units, after discounts.
@@ -5086,7 +5086,7 @@ export interface components {
       quantity?: number | null;
       /** @description The `recommendation_id` of the response that recommended the item. */
       recommendation_id?: string | null;
-      status?: null | components["schemas"]["OrderStatus"];
+      status?: components["schemas"]["OrderStatus"] | null;
     };
     /** @description Something that Docent does not guess. */
     OrderQuestion: {
@@ -5109,14 +5109,14 @@ export interface components {
        * @description Default: all that was paid for the item or the order.
        */
       amount?: number | null;
-      item_id?: null | components["schemas"]["Id"];
+      item_id?: components["schemas"]["Id"] | null;
       /** @description Id of the refund within its order. Sending it again corrects the refund. */
       refund_id: components["schemas"]["Id"];
-      timestamp?: null | components["schemas"]["Timestamp"];
+      timestamp?: components["schemas"]["Timestamp"] | null;
     };
     /** @description Result of one order. */
     OrderResult: {
-      error?: null | components["schemas"]["ErrorDetail"];
+      error?: components["schemas"]["ErrorDetail"] | null;
       /**
        * @description `added`, `changed`, or `unchanged` for a repetition or an older state. Otherwise `not_collected`, `erased`,
        *     `expired`, `rejected` or `unknown`, as for an event.
@@ -5165,7 +5165,7 @@ export interface components {
     Overview: {
       cluster: components["schemas"]["Cluster"];
       counts: components["schemas"]["DataCounts"];
-      live_model?: null | components["schemas"]["Model"];
+      live_model?: components["schemas"]["Model"] | null;
       /**
        * Format: int64
        * @description Time at which the figures were collected, in milliseconds since 1970.
@@ -5212,7 +5212,7 @@ export interface components {
        * @description Position from 1 to 1,000, counted across pages.
        */
       position: number;
-      when?: null | components["schemas"]["RuleCondition"];
+      when?: components["schemas"]["RuleCondition"] | null;
     };
     /** @description One column of a file. */
     PreviewColumn: {
@@ -5258,7 +5258,7 @@ export interface components {
      *     }
      */
     PreviewRequest: {
-      draft?: null | components["schemas"]["Scenario"];
+      draft?: components["schemas"]["Scenario"] | null;
       request: components["schemas"]["RecommendRequest"];
       /**
        * Format: int64
@@ -5538,7 +5538,7 @@ export interface components {
      *     }
      */
     RecommendRequest: {
-      at?: null | components["schemas"]["Timestamp"];
+      at?: components["schemas"]["Timestamp"] | null;
       /** @description Fills a short list with popular items that pass the same rules. Default: true for recommendations only. */
       backfill?: boolean | null;
       /** @description Factors for the odds that some items are chosen; at most 6. */
@@ -5595,10 +5595,10 @@ export interface components {
       filters?: components["schemas"]["FilterRule"][] | null;
       /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
       include_seen?: boolean | null;
-      item_id?: null | components["schemas"]["Id"];
+      item_id?: components["schemas"]["Id"] | null;
       /** @description A basket to recommend for, instead of the user's history: at most 200 item ids, oldest first. */
       item_ids?: components["schemas"]["Id"][] | null;
-      list?: null | components["schemas"]["ListKind"];
+      list?: components["schemas"]["ListKind"] | null;
       /**
        * Format: int32
        * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
@@ -5629,7 +5629,7 @@ export interface components {
       serendipity?: number | null;
       /** @description The `session` of an earlier response. This response is then at least as fresh. */
       session?: string | null;
-      session_id?: null | components["schemas"]["Id"];
+      session_id?: components["schemas"]["Id"] | null;
       /** @description Whether the list counts towards click rates and fatigue. Set it to false if the user may not see the list, as when fetching ahead. Default: true, but false with `candidates`. */
       shown?: boolean | null;
       /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. Must be a name of 1 to 64 bytes. */
@@ -5639,7 +5639,7 @@ export interface components {
        * @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. Must be a number from 0 to 1.
        */
       trials?: number | null;
-      user_id?: null | components["schemas"]["Id"];
+      user_id?: components["schemas"]["Id"] | null;
       /** @description The user's vector, for a version with imported vectors of the same length. It needs no `user_id`. */
       user_vector?: number[] | null;
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
@@ -5696,11 +5696,11 @@ export interface components {
       coverage: components["schemas"]["Coverage"];
       /** @description Token for the next page. Absent on the last page. */
       cursor?: string | null;
-      experiment?: null | components["schemas"]["ExperimentRef"];
-      fallback?: null | components["schemas"]["UsedFallback"];
+      experiment?: components["schemas"]["ExperimentRef"] | null;
+      fallback?: components["schemas"]["UsedFallback"] | null;
       /** @description Items, best first. */
       items: components["schemas"]["RecommendedItem"][];
-      list?: null | components["schemas"]["ListKind"];
+      list?: components["schemas"]["ListKind"] | null;
       /** @description The model that ranked the items. */
       model: components["schemas"]["ModelRef"];
       /** @description Time spent in each stage. Present only if the request set `profile`. */
@@ -5709,7 +5709,7 @@ export interface components {
       recommendation_id: string;
       /** @description Tells the script tag to make a new visitor id, because its id was merged into an account. Only rows have it. */
       renew_visitor?: boolean;
-      scenario?: null | components["schemas"]["ScenarioRef"];
+      scenario?: components["schemas"]["ScenarioRef"] | null;
       /** @description Token for the next query's `session`. */
       session: string;
       /**
@@ -5722,8 +5722,8 @@ export interface components {
     };
     /** @description Result of one query: exactly one field is present. */
     RecommendResult: {
-      answer?: null | components["schemas"]["RecommendResponse"];
-      error?: null | components["schemas"]["ErrorDetail"];
+      answer?: components["schemas"]["RecommendResponse"] | null;
+      error?: components["schemas"]["ErrorDetail"] | null;
     };
     /**
      * @description Body of `POST /v1/recommend:rows`.
@@ -5744,7 +5744,7 @@ export interface components {
      *     }
      */
     RecommendRowsRequest: {
-      at?: null | components["schemas"]["Timestamp"];
+      at?: components["schemas"]["Timestamp"] | null;
       /** @description Context of each row that has none of its own. */
       context?: {
         [key: string]: components["schemas"]["AttributeValue"];
@@ -5758,8 +5758,8 @@ export interface components {
       rows: components["schemas"]["BatchRecommendRequest"][];
       /** @description The `session` of an earlier response. The rows are then at least as fresh. */
       session?: string | null;
-      session_id?: null | components["schemas"]["Id"];
-      user_id?: null | components["schemas"]["Id"];
+      session_id?: components["schemas"]["Id"] | null;
+      user_id?: components["schemas"]["Id"] | null;
     };
     /**
      * @description A user's stored recommendations.
@@ -5814,8 +5814,8 @@ export interface components {
       formula_factor?: number | null;
       /** @description Id of the item. */
       id: string;
-      item?: null | components["schemas"]["Item"];
-      main_reason?: null | components["schemas"]["MainReason"];
+      item?: components["schemas"]["Item"] | null;
+      main_reason?: components["schemas"]["MainReason"] | null;
       /**
        * Format: float
        * @description With `exploration`: the probability of this item in this position, given the items above it.
@@ -5891,7 +5891,7 @@ export interface components {
        * @description Fraction of all positions, 0.001 to 1, counted across pages.
        */
       share?: number | null;
-      when?: null | components["schemas"]["RuleCondition"];
+      when?: components["schemas"]["RuleCondition"] | null;
     };
     /** @description The figures of one day, scenario or item, or of a combination of these. */
     ResultRow: {
@@ -5997,8 +5997,8 @@ export interface components {
     RuleCondition: {
       /** @description Filter expression about the viewed item, the user or the history, such as `item.id == 'i7'`. */
       condition?: string | null;
-      from?: null | components["schemas"]["TextTimestamp"];
-      until?: null | components["schemas"]["TextTimestamp"];
+      from?: components["schemas"]["TextTimestamp"] | null;
+      until?: components["schemas"]["TextTimestamp"] | null;
     };
     /** @description Test of whether the arms have their planned shares of the users. */
     SampleRatio: {
@@ -6051,14 +6051,14 @@ export interface components {
        * @description Fraction of positions that are drawn at random from the best candidates and from items without likes. Default: 0. Must be a number from 0 to 1.
        */
       exploration?: number | null;
-      fallback?: null | components["schemas"]["ListKind"];
+      fallback?: components["schemas"]["ListKind"] | null;
       /** @description Expression that every item must satisfy, such as `price < 20 and in_stock`. Must be an expression of at most 131072 bytes. */
       filter?: string | null;
       /** @description Further filters, each of which can have dates and a condition; at most 4. */
       filters?: components["schemas"]["FilterRule"][] | null;
       /** @description Allows items that earlier events would hide. Default: false, but true with `candidates`. */
       include_seen?: boolean | null;
-      list?: null | components["schemas"]["ListKind"];
+      list?: components["schemas"]["ListKind"] | null;
       /**
        * Format: int32
        * @description Number of items. Default: 10. Must be a whole number from 1 to 1000.
@@ -6140,7 +6140,7 @@ export interface components {
       changes: string[];
       /** @description Whether it was a dry run, and nothing was changed. */
       dry_run: boolean;
-      effect?: null | components["schemas"]["SchemaEffect"];
+      effect?: components["schemas"]["SchemaEffect"] | null;
       /**
        * Format: int64
        * @description The current revision.
@@ -6214,7 +6214,7 @@ export interface components {
        * @description Id of the leader's node, or `null` if it is unknown.
        */
       leader?: number | null;
-      move?: null | components["schemas"]["ReplicaMove"];
+      move?: components["schemas"]["ReplicaMove"] | null;
       /** @description Ids of the nodes with a replica that votes. */
       nodes: number[];
       replicas: components["schemas"]["Replica"][];
@@ -6230,7 +6230,7 @@ export interface components {
        * @description First slot that the shard owns.
        */
       slot_first: number;
-      split?: null | components["schemas"]["ShardSplit"];
+      split?: components["schemas"]["ShardSplit"] | null;
     };
     /** @description A planned or unfinished split, which replaces a shard with two new ones. */
     ShardSplit: {
@@ -6285,8 +6285,8 @@ export interface components {
       arms: components["schemas"]["ArmRequest"][];
       /** @description Time after a click within which a purchase of that item counts: `1h` to `90d`. Default: `7d`. */
       attribution_window?: string | null;
-      guardrail?: null | components["schemas"]["ExperimentMetric"];
-      metric?: null | components["schemas"]["ExperimentMetric"];
+      guardrail?: components["schemas"]["ExperimentMetric"] | null;
+      metric?: components["schemas"]["ExperimentMetric"] | null;
       /** @description Name: 1 to 64 characters from `a-z`, `0-9`, `-` and `_`. */
       name: string;
       /** @description Event types that are purchases, with the price as their `value`. Default: those of the schema. */
@@ -6315,7 +6315,7 @@ export interface components {
       kind: components["schemas"]["ModelImportKind"];
       /** @description A note on where the model comes from, which its versions show. */
       source?: string | null;
-      trained_until?: null | components["schemas"]["Timestamp"];
+      trained_until?: components["schemas"]["Timestamp"] | null;
     };
     /**
      * @description Body of `PUT /v1/studies/{name}`.
@@ -6503,8 +6503,8 @@ export interface components {
        * @description Number of events that were stored.
        */
       events: number;
-      freshness?: null | components["schemas"]["DurationQuantiles"];
-      latency?: null | components["schemas"]["DurationQuantiles"];
+      freshness?: components["schemas"]["DurationQuantiles"] | null;
+      latency?: components["schemas"]["DurationQuantiles"] | null;
       /**
        * Format: int64
        * @description Number of requests for lists of items, without previews. A batch counts once.
@@ -6875,14 +6875,14 @@ export interface components {
        */
       event_type?: string | null;
       /** @default null */
-      format?: null | components["schemas"]["UploadFormat"];
+      format?: components["schemas"]["UploadFormat"] | null;
       /**
        * @description Whether the first line of a CSV file names the columns. Default: true.
        * @default null
        */
       has_header?: boolean | null;
       /** @default null */
-      kind?: null | components["schemas"]["ImportKind"];
+      kind?: components["schemas"]["ImportKind"] | null;
       /**
        * @description The column of each field: its name, its number counted from 1, or a JSON key with dots for nested keys.
        * @default {}
@@ -6896,7 +6896,7 @@ export interface components {
        */
       part?: string | null;
       /** @default null */
-      quotes?: null | components["schemas"]["UploadQuoteStyle"];
+      quotes?: components["schemas"]["UploadQuoteStyle"] | null;
       /**
        * @description Answers to the questions about statuses of orders. The collection remembers them.
        * @default {}
@@ -6915,7 +6915,7 @@ export interface components {
        */
       time_zone?: string | null;
       /** @default null */
-      timestamp_unit?: null | components["schemas"]["UploadTimestampUnit"];
+      timestamp_unit?: components["schemas"]["UploadTimestampUnit"] | null;
       /**
        * Format: double
        * @description Value of events that means "not rated", such as 0 on a scale of 1 to 10.
@@ -6933,10 +6933,10 @@ export interface components {
        */
       import?: number | null;
       kind: components["schemas"]["ImportKind"];
-      next?: null | components["schemas"]["NextChunk"];
+      next?: components["schemas"]["NextChunk"] | null;
       /** @description What this call did besides storing rows, or failed to do. */
       notes: string[];
-      orders?: null | components["schemas"]["OrderSummary"];
+      orders?: components["schemas"]["OrderSummary"] | null;
       /**
        * Format: int32
        * @description How much of the file has been dealt with, from 0 to 100.
@@ -7033,7 +7033,7 @@ export interface components {
        *     unchanged.
        */
       blocks?: components["schemas"]["Id"][] | null;
-      consent?: null | components["schemas"]["Consent"];
+      consent?: components["schemas"]["Consent"] | null;
       /**
        * Format: int64
        * @description Number of stored events.
@@ -7053,7 +7053,7 @@ export interface components {
        *     opt-out that is in force ends with `..`.
        */
       readonly opt_out_periods?: string[];
-      readonly user_id?: null | components["schemas"]["Id"];
+      readonly user_id?: components["schemas"]["Id"] | null;
     };
     /**
      * @description Body of `PATCH /v1/users/{id}`. Omitted fields stay unchanged.
@@ -7096,7 +7096,7 @@ export interface components {
       next_cursor?: string | null;
       /** @description Stored recommendations, newest first. */
       recommendations: components["schemas"]["StoredRecommendation"][];
-      user?: null | components["schemas"]["User"];
+      user?: components["schemas"]["User"] | null;
       /** @description The vectors that were imported for the person. */
       vectors?: components["schemas"]["ExportedUserVector"][];
     };

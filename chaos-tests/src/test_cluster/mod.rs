@@ -167,7 +167,10 @@ pub struct TestCluster {
 /// Returns the path of the `docent` binary under test, which is searched for near the current executable.
 pub fn docent_binary() -> Result<PathBuf> {
     let current_exe = std::env::current_exe()?;
-    let found = current_exe.ancestors().skip(1).take(3).map(|dir| dir.join("docent")).find(|path| path.is_file());
+    // Cargo keeps test programs below the folder `build`, and the binaries beside that folder.
+    let build_dir = current_exe.ancestors().find(|dir| dir.ends_with("build"));
+    let neighbours = [Some(current_exe.as_path()), build_dir].into_iter().flatten();
+    let found = neighbours.map(|path| path.with_file_name("docent")).find(|path| path.is_file());
     found.with_context(|| {
         format!(
             "no docent binary beside {}: install both in one directory, or build both with the same profile",

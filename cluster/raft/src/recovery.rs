@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use docent_journal::GroupLog;
-use openraft::Membership;
 use openraft::storage::RaftLogStorage;
+use openraft::{Membership, RaftLogReader};
 
 use crate::log_store::{self, JournalLogStore};
 use crate::options::MAX_APPEND_BYTES;
@@ -34,7 +34,7 @@ pub(crate) async fn force_sole_voter(
     let storage_error = |error: std::io::Error| GroupError::Storage { group, message: error.to_string() };
     let rejection = |message: String| GroupError::Membership { group, message };
 
-    let log = JournalLogStore::open(group, member.replica, group_log.clone(), max_read_bytes)?;
+    let mut log = JournalLogStore::open(group, member.replica, group_log.clone(), max_read_bytes)?;
     let Some(last) = log.last_log_id().map_err(storage_error)? else {
         return Err(rejection("the replica's log is empty".to_owned()));
     };
@@ -58,6 +58,11 @@ pub(crate) async fn force_sole_voter(
             log_store::write_durably(|done| group_log.append(batch, done)).await.map_err(storage_error)?;
         }
     }
+
+    // A replica whose vote is still for the lost leader would wait for that leader's lease and an election timeout.
+    let term = log.read_vote().await.map_err(storage_error)?.map_or(0, |vote| vote.leader_id.term);
+    let own_vote = Vote::new(term.max(last.leader_id.term) + 1, member.replica);
+    log.save_vote(&own_vote).await.map_err(storage_error)?;
     Ok(final_index)
 }
 

@@ -113,3 +113,21 @@ async fn the_survivor_of_a_lost_majority_can_lead_alone_and_add_voters() {
     let both = alone.propose("both").await.unwrap();
     new.wait_applied(both.index).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovered_follower_does_not_wait_for_the_lost_leader() {
+    let cluster = RaftTestCluster::new(options());
+    let mut nodes = cluster.start_all(3).await;
+    let last = propose(&nodes, "before").await;
+    let survivor = nodes.remove(nodes.iter().position(|node| !node.group.is_leader()).unwrap());
+    survivor.wait_applied(last.index).await;
+    for lost in nodes {
+        lost.stop(&cluster.net).await;
+    }
+    let (replica, end) = (survivor.group.replica_id(), survivor.group.status().last_index.unwrap());
+    survivor.multi_raft.force_sole_voter(GROUP, &member(replica), end, 0).await.unwrap();
+    let reopened = survivor.multi_raft.open_group(GROUP, replica, recorder()).await.unwrap();
+    let mut statuses = reopened.watch_status();
+    let first = statuses.wait_for(|status| status.term > 0).await.unwrap().clone();
+    assert!(first.term > last.term && first.leader.is_none_or(|leader| leader.replica == replica));
+}

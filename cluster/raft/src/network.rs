@@ -35,7 +35,7 @@ use crate::sleep::ReplicaSleep;
 use crate::snapshot_store::RaftSnapshotFile;
 use crate::type_config::{RaftSnapshot, ReplicaAddress, TypeConfig, Vote};
 use crate::wire::{
-    self, AppendRequest, AppendResponse, Candidacy, SnapshotStreamHeader, VoteRequestWithLease, VoteResponseWithLease,
+    self, AppendRequest, AppendResponse, SnapshotStreamHeader, VoteMessage, VoteRequestWithLease, VoteResponseWithLease,
 };
 use crate::{GroupTransport, RaftMember, RaftMessageKind, RaftOptions, TransportError, log_store, record};
 
@@ -337,7 +337,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaLink {
         if self.leases.is_in_election_blackout(Instant::now()) {
             return Err(self.withheld_error("this replica has just restarted and cannot campaign yet"));
         }
-        self.call(RaftMessageKind::PreVote, &Candidacy::from(request), option.soft_ttl()).await
+        self.call(RaftMessageKind::PreVote, &VoteMessage::from(request), option.soft_ttl()).await
     }
 
     async fn transfer_leader(

@@ -32,23 +32,23 @@ pub(crate) struct SnapshotStreamHeader {
     pub(crate) size_bytes: u64,
 }
 
-/// The request for a vote or a pre-vote.
+/// A request for a vote or a pre-vote as it is sent. Unlike openraft's type, it keeps its bytes between releases.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Candidacy {
+pub(crate) struct VoteMessage {
     pub(crate) vote: Vote,
     last_log_id: Option<LogId>,
-    /// True if a leader asked for this election.
+    /// True if the leader is transferring its leadership to this candidate.
     is_transfer: bool,
 }
 
-impl From<VoteRequest<TypeConfig>> for Candidacy {
-    fn from(request: VoteRequest<TypeConfig>) -> Candidacy {
+impl From<VoteRequest<TypeConfig>> for VoteMessage {
+    fn from(request: VoteRequest<TypeConfig>) -> VoteMessage {
         let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
-        Candidacy { vote, last_log_id, is_transfer: leadership_transfer_from.is_some() }
+        VoteMessage { vote, last_log_id, is_transfer: leadership_transfer_from.is_some() }
     }
 }
 
-impl Candidacy {
+impl VoteMessage {
     /// A transfer overrides the lease of whichever leader this replica follows. That leader's reads stay correct,
     /// because the winner waits for [`VoteResponseWithLease::remaining_lease_ms`].
     fn to_request(&self, raft: &Raft) -> VoteRequest<TypeConfig> {
@@ -60,7 +60,7 @@ impl Candidacy {
 /// A vote request, extended with what the candidate knows about released read leases.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct VoteRequestWithLease {
-    pub(crate) request: Candidacy,
+    pub(crate) request: VoteMessage,
     /// The latest leader that the candidate has seen transfer its leadership.
     pub(crate) released: Option<LeaseHolder>,
 }
@@ -88,7 +88,7 @@ pub(crate) enum AppendResponse {
 }
 
 impl AppendResponse {
-    /// `last` is the [`last_log_id`] of the request.
+    /// Converts openraft's result for a request whose [`last_log_id`] is `last`.
     fn from_result(result: AppendResult<TypeConfig>, last: Option<LogId>) -> AppendResponse {
         match result {
             Ok(accepted) if accepted == last => AppendResponse::Success,
@@ -98,7 +98,8 @@ impl AppendResponse {
         }
     }
 
-    /// Returns `None` for a conflict with a request that starts the log, which no replica reports.
+    /// Converts the response to openraft's result. `previous` and `last` are the request's `prev_log_id` and
+    /// [`last_log_id`]. Returns `None` if it reports a conflict although there is no previous entry.
     pub(crate) fn into_result(self, previous: Option<LogId>, last: Option<LogId>) -> Option<AppendResult<TypeConfig>> {
         Some(match self {
             AppendResponse::Success => Ok(last),
@@ -197,7 +198,7 @@ pub(crate) async fn handle_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes,
 }
 
 pub(crate) async fn handle_pre_vote(group: &RaftGroup, body: &[u8]) -> Result<Bytes, GroupError> {
-    let request: Candidacy = decode("pre-vote message", body)?;
+    let request: VoteMessage = decode("pre-vote message", body)?;
     let response = if group.should_reject_votes() {
         vote_rejection(group.raft())
     } else {
@@ -261,7 +262,7 @@ mod tests {
     fn messages_keep_their_released_bytes() {
         let (vote, last_log_id) = (Vote::new(3, 2), Some(entry(5).log_id));
         let request = VoteRequest { vote, last_log_id, leadership_transfer_from: Some(Vote::new_committed(2, 1)) };
-        assert_eq!(*encode(&Candidacy::from(request)), [1, 3, 2, 0, 1, 1, 1, 5, 1]);
+        assert_eq!(*encode(&VoteMessage::from(request)), [1, 3, 2, 0, 1, 1, 1, 5, 1]);
         assert_eq!(*encode(&VoteResponse::<TypeConfig>::new(vote, None, true)), [1, 3, 2, 0, 1, 0]);
         assert_eq!(*encode(&append(Some(4), &[5])), [1, 1, 1, 1, 1, 1, 1, 4, 1, 1, 1, 5, 1, 1, b'x', 0]);
         assert_eq!(*encode(&AppendResponse::Success), [1, 0]);

@@ -19,6 +19,8 @@ pub(super) enum DecodeError {
 }
 
 impl DecodeError {
+    /// Returns the error for callers, in which `subject` names the data.
+    ///
     /// All decoded bytes are protected by a checksum, so an unknown value is not corrupt: a newer binary wrote it.
     pub(super) fn describe(self, subject: &str) -> crate::Error {
         match self {

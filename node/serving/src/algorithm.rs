@@ -261,6 +261,12 @@ pub trait Retriever: Debug + Send + Sync {
     /// similarity by `evidence` alone.
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery>;
 
+    /// Returns the query for the items whose metadata has the words of `text`. Only such items score above 0. Every
+    /// shard of a version returns the same query. It is `None` if the text has no word, or the model reads no metadata.
+    fn text_query(&self, _text: &str) -> Option<EncodedQuery> {
+        None
+    }
+
     /// Returns the stored data of each item, even if it is taken down, or `None` for an item that the version lacks.
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>>;
 

@@ -1,6 +1,6 @@
 //! What all channels of a version know about the whole catalog, and how much of it a query may read.
 
-use super::content::{TextAnalysis, exact_number_terms, extract_terms, own_id_term};
+use super::content::{TextAnalysis, exact_number_terms, extract_terms, named_label_terms, own_id_term, text_terms};
 use crate::part::{ItemAttributeTypes, ItemContent};
 use crate::windows::FeatureWindows;
 use docent_model::content::{SparseVector, Vocabulary};
@@ -49,6 +49,17 @@ impl CatalogStatistics {
         let exact_numbers = exact_number_terms(item, &self.attribute_types);
         content.terms.extend(exact_numbers.into_iter().filter(|(term, _)| self.vocabulary.contains(*term)));
         content
+    }
+
+    /// Returns the TF-IDF vectors of a text's words, and of the categories and tags that it could name. They are
+    /// separate so that the guessed labels take no room from the words that are not in the vocabulary.
+    pub(crate) fn text_vectors(&self, text: &str) -> [SparseVector; 2] {
+        if !self.has_content {
+            return Default::default();
+        }
+        let analysis = self.text_analysis();
+        let labels = named_label_terms(text, analysis, |term| self.vocabulary.contains(term));
+        [text_terms(text, analysis), labels].map(|terms| self.vocabulary.vector(&terms))
     }
 
     /// Returns the analysis that produced the vocabulary's terms.

@@ -320,8 +320,7 @@ impl CompositeIndex {
         }
         let ids = numbers.iter().map(|number| &search.items.entry(*number).id);
         let mut scored: Vec<_> = if query.is_anonymous_similarity() {
-            let scores = numbers.iter().map(|number| anonymous_similarity(&search.channel_scores(*number)));
-            ids.zip(scores).filter(|(_, score)| *score > 0.0).collect()
+            ids.zip(search.scores(&numbers)).filter(|(_, score)| *score > 0.0).collect()
         } else if query.is_bought_together {
             ids.zip(self.bought_together_scores(&search, &numbers))
                 .filter_map(|(id, score)| Some((id, score?)))
@@ -494,11 +493,11 @@ impl IndexSearch<'_> {
         self.index.scorer(self.query).scores(&candidates.features, &candidates.evidence)
     }
 
-    /// Scores the items with these numbers as similar items. Returns `None` for any other query, under an anonymity
-    /// threshold, and if the model leaves similar items to its ranker.
+    /// Scores the items with these numbers as similar items. Returns `None` for any other query, and if the model
+    /// leaves similar items to its ranker.
     fn similarity_scores(&self, numbers: &[u32]) -> Option<Vec<SimilarityScore>> {
-        if self.query.similarity_evidence != Some(SimilarityEvidence::All) {
-            return None;
+        if self.query.similarity_evidence? != SimilarityEvidence::All {
+            return Some(numbers.iter().map(|number| anonymous_similarity(&self.channel_scores(*number))).collect());
         }
         let scorer = self.index.model.similarity.as_ref()?;
         let mut scores = Vec::with_capacity(numbers.len());
@@ -560,11 +559,11 @@ fn best_first(a: &(&Arc<str>, f32), b: &(&Arc<str>, f32)) -> Ordering {
     b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0))
 }
 
-/// Scores a similar item under an anonymity threshold. The ranker is not used, because it also reads the item's vector
-/// and its number of likes, which a single user can change.
-fn anonymous_similarity(scores: &ChannelScores) -> f32 {
+/// Scores a similar item under an anonymity threshold, or by content alone. The ranker is not used, because it also
+/// reads the item's vector and its number of likes, which a single user can change.
+fn anonymous_similarity(scores: &ChannelScores) -> SimilarityScore {
     let pairs = complement_discount(scores) * features::log_scale(scores.graph, features::graph::UNIT);
-    pairs + features::log_scale(scores.content, COSINE_UNIT)
+    SimilarityScore::from_log_odds(pairs, features::log_scale(scores.content, COSINE_UNIT))
 }
 
 /// Adds the candidates of `lists` to `numbers`, which stays sorted and free of duplicates.
@@ -625,6 +624,10 @@ impl Retriever for CompositeIndex {
         let (number, payload) = self.lock().look_up(&[id]).pop()??;
         let positives = self.state.read().items.entry(number).positives;
         CompositeQuery::for_similar_items(&self.model, id, payload, positives, evidence).ok()?.encode()
+    }
+
+    fn text_query(&self, text: &str) -> Option<EncodedQuery> {
+        CompositeQuery::for_text(&self.model, text)?.encode()
     }
 
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {

@@ -40,6 +40,8 @@ const MAX_LIKES_WITH_ALL_TERMS: usize = 3;
 const MAX_LOCATIONS: usize = 16;
 /// The number of the latest visit's items whose orders are used.
 const MAX_VISIT_ITEMS: usize = 32;
+/// The weight of the categories and tags that a request's text could name, if its words have 1.
+const NAMED_LABELS_WEIGHT: f32 = 0.5;
 
 /// What an item shard returns about an item in a user's history.
 pub(super) struct ContentPayload<'a> {
@@ -315,7 +317,19 @@ impl CompositeQuery {
         })
     }
 
-    /// Returns true for a similar-items query under an anonymity threshold.
+    /// Builds the query for the items whose content is like a text, or returns `None` if that has no usable word.
+    pub(super) fn for_text(model: &ModelParameters, text: &str) -> Option<CompositeQuery> {
+        let [words, labels] = model.statistics.text_vectors(text);
+        let profile = content_profile(&[(&words, 1.0), (&labels, NAMED_LABELS_WEIGHT)], MAX_PROFILE_TERMS);
+        (!profile.is_empty()).then(|| CompositeQuery {
+            history_len: 1,
+            similarity_evidence: Some(SimilarityEvidence::ContentOnly),
+            profile,
+            ..CompositeQuery::default()
+        })
+    }
+
+    /// Returns true for a similar-items query under an anonymity threshold, or by content alone.
     pub(super) fn is_anonymous_similarity(&self) -> bool {
         self.similarity_evidence.is_some_and(|evidence| evidence != SimilarityEvidence::All)
     }

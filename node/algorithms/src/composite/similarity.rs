@@ -109,6 +109,10 @@ pub(crate) struct SimilarityScore {
 }
 
 impl SimilarityScore {
+    pub(super) fn from_log_odds(behavior: f32, content: f32) -> SimilarityScore {
+        SimilarityScore { behavior: behavior / LOGIT_SCALE, content: content / LOGIT_SCALE }
+    }
+
     pub(super) fn total(self) -> f32 {
         LOGIT_SCALE * (self.behavior + self.content)
     }

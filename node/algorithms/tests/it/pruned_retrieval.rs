@@ -107,6 +107,27 @@ async fn long_lists_and_filters_reach_the_items_that_are_pruned() {
 }
 
 #[tokio::test]
+async fn a_text_finds_only_the_items_with_its_words_even_if_they_are_newer_than_the_model() {
+    let data = TestDataset::planted(100, 60).cyclic();
+    let build_index = train_pruned_hybrid(&data).await;
+    let mut states = Vec::from_iter(data.metadata().map(visible));
+    let stub = |id: &str| Item::stub(ItemId::new(id).unwrap());
+    states.push(visible(Item { title: Some("Coaching for managers".into()), ..stub("titled") }));
+    states.push(visible(Item { description: Some("Sourdough, step by step".into()), ..stub("described") }));
+    states.push(visible(Item { categories: vec!["Gardening".into()], ..stub("filed") }));
+    let index = build_index(&states);
+    let without_items = build_index(&[]);
+    let search = |text: &str| top_items(&*index, &without_items.text_query(text).unwrap(), None, 20);
+
+    assert_eq!(search("I want to become a better MANAGER"), ["titled"]);
+    assert_eq!(search(&"<p>sourdough</p> ".repeat(1_000)), ["described"]);
+    assert_eq!(search("gardening"), ["filed"]);
+    assert_eq!(search("about cluster-2").len(), 10);
+    assert!(search("xylophone").is_empty());
+    assert!(index.text_query(" ?! ").is_none());
+}
+
+#[tokio::test]
 async fn an_updated_index_ranks_like_one_that_was_built_afterwards() {
     let data = TestDataset::planted(500, ITEM_COUNT).cyclic();
     let build_index = train_pruned_hybrid(&data).await;

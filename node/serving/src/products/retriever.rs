@@ -355,6 +355,10 @@ impl Retriever for ProductRetriever {
         self.products.similar_items_query(&self.model_id(id), evidence)
     }
 
+    fn text_query(&self, text: &str) -> Option<EncodedQuery> {
+        self.products.text_query(text)
+    }
+
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {
         let model_ids: Vec<Arc<str>> = ids.iter().map(|id| self.model_id(id)).collect();
         self.products.item_payloads(&model_ids.iter().map(|id| &**id).collect::<Vec<_>>(), kind)

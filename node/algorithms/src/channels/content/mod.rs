@@ -12,7 +12,8 @@ mod unknown_terms;
 
 pub(crate) use profile_lookup::ProfileLookup;
 pub(crate) use term_extraction::{
-    CATEGORIES_FIELD, MAX_LABEL_BYTES, exact_number_terms, extract_terms, field_terms, own_id_term,
+    CATEGORIES_FIELD, MAX_LABEL_BYTES, exact_number_terms, extract_terms, field_terms, named_label_terms, own_id_term,
+    text_terms,
 };
 pub(crate) use text::TextAnalysis;
 

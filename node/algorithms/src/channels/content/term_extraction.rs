@@ -27,6 +27,8 @@ const CLOSE_NUMBER_RATIO: f64 = 1.25;
 /// The words of a longer text get no fragments. Long texts on one subject share enough whole words.
 const MAX_FRAGMENTED_TEXT_CHARS: usize = 200;
 const MAX_FRAGMENTS_PER_ITEM: usize = 96;
+/// The number of consecutive words of a request's text that can name a category or a tag.
+const MAX_LABEL_WORDS: usize = 3;
 
 /// What an occurrence of a word counts, if a category or another label counts 1. A label is chosen to classify the item,
 /// whereas many words are incidental.
@@ -96,6 +98,33 @@ fn label_terms(kind: &str, labels: &[String]) -> Vec<u64> {
     labels.iter().take(MAX_LABELS_PER_FIELD).map(|label| whole_term(kind, label, TextAnalysis::Subwords)).collect()
 }
 
+/// Returns the terms of an item that has nothing but this text.
+pub(crate) fn text_terms(text: &str, analysis: TextAnalysis) -> TermFrequencies {
+    let mut bag = TermBag::new(analysis);
+    bag.add_words(text);
+    bag.into_frequencies()
+}
+
+/// Returns the categories and tags that the start of a text could name. Most phrases name none, so one of several
+/// words counts only if `is_known` accepts its term.
+pub(crate) fn named_label_terms(text: &str, analysis: TextAnalysis, is_known: impl Fn(u64) -> bool) -> TermFrequencies {
+    let text = docent_markup::to_text(text).to_lowercase();
+    let words: Vec<(usize, &str)> = text.unicode_word_indices().take(MAX_TERMS_PER_ITEM).collect();
+    let mut bag = TermBag::new(analysis);
+    for (first, (start, _)) in words.iter().enumerate() {
+        for (last_start, last_word) in words[first..].iter().take(MAX_LABEL_WORDS) {
+            let phrase = &text[*start..last_start + last_word.len()];
+            for kind in ["#category", "#tag"] {
+                let term = whole_term(kind, phrase, analysis);
+                if last_start == start || is_known(term) {
+                    bag.add(term, 1.0);
+                }
+            }
+        }
+    }
+    bag.into_frequencies()
+}
+
 /// Collects the terms of one item.
 struct TermBag {
     analysis: TextAnalysis,
@@ -105,6 +134,14 @@ struct TermBag {
 }
 
 impl TermBag {
+    fn new(analysis: TextAnalysis) -> TermBag {
+        TermBag { analysis, counts: BTreeMap::new(), fragment_count: 0 }
+    }
+
+    fn into_frequencies(self) -> TermFrequencies {
+        self.counts.into_iter().map(|(term, count)| (term, count.sqrt())).collect()
+    }
+
     fn add(&mut self, term: u64, count: f32) {
         if self.counts.len() < MAX_TERMS_PER_ITEM {
             *self.counts.entry(term).or_default() += count;
@@ -169,7 +206,7 @@ pub(crate) fn extract_terms(
     features: &WindowFeatures,
     analysis: TextAnalysis,
 ) -> ItemContent {
-    let mut bag = TermBag { analysis, counts: BTreeMap::new(), fragment_count: 0 };
+    let mut bag = TermBag::new(analysis);
     bag.add(own_id_term(item, analysis), 1.0);
     bag.add_all("#category", &item.categories);
     if let Some(title) = &item.title {
@@ -199,7 +236,7 @@ pub(crate) fn extract_terms(
     }
     ItemContent {
         embedding: quantize_embedding(&vectors),
-        terms: bag.counts.into_iter().map(|(term, count)| (term, count.sqrt())).collect(),
+        terms: bag.into_frequencies(),
         location: location.map(|degrees| degrees.map(|degree| degree as f32)),
         groups: windows::item_groups(item, features, declared),
     }
@@ -212,7 +249,7 @@ mod tests {
 
     #[test]
     fn a_number_in_a_title_counts_far_less_than_a_word() {
-        let mut bag = TermBag { analysis: TextAnalysis::Subwords, counts: BTreeMap::new(), fragment_count: 0 };
+        let mut bag = TermBag::new(TextAnalysis::Subwords);
         bag.add_words("Alligator (1980)");
         let [word, year] = ["alligator", "1980"].map(|word| bag.counts[&whole_term("#word", word, bag.analysis)]);
         assert!(4.0 * year < word);

@@ -118,7 +118,7 @@ impl SimilarityWeights {
         if pair.is_trial {
             content += (self.trial_scale * pair.default_score - behavior).max(0.0);
         }
-        SimilarityScore { behavior: behavior / LOGIT_SCALE, content: content / LOGIT_SCALE }
+        SimilarityScore::from_log_odds(behavior, content)
     }
 }
 

@@ -20,6 +20,8 @@ const LOAD: TrafficSpec = TrafficSpec {
 };
 /// The number of events per request.
 const BATCH: u64 = 50;
+/// A kill can come just after its job has ended. If all have, up to this many further rounds follow.
+const MAX_EXTRA_ROUNDS: u64 = 5;
 /// A timeout far longer than any phase takes.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -61,8 +63,9 @@ fn batch(round: u64, number: u64) -> Vec<Value> {
     (0..BATCH).map(event).collect()
 }
 
-/// Sends events through every node, and kills the whole cluster once `job` is in the middle of training.
-fn kill_cluster_during_training(cluster: &mut TestCluster, traffic: &TrafficGenerator<'_>, round: u64, job: &Value) {
+/// Sends events through every node, starts a job, and kills the whole cluster in the middle of training. Returns the
+/// job's id.
+fn kill_cluster_during_training(cluster: &mut TestCluster, traffic: &TrafficGenerator<'_>, round: u64) -> Value {
     let clients: Vec<NodeClient> = (0..cluster.nodes.len()).map(|i| cluster.client(i)).collect();
     let next = AtomicU64::new(0);
     let acked = AtomicU64::new(0);
@@ -86,17 +89,22 @@ fn kill_cluster_during_training(cluster: &mut TestCluster, traffic: &TrafficGene
         let has_reached_kill_epoch =
             |job: &Value| job["progress"]["epoch"].as_u64().is_some_and(|epoch| epoch > round % 7);
         let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            wait_for_job(&clients[0], job, |job| {
-                job["state"] != "queued" && (has_reached_kill_epoch(job) || job["state"] == "succeeded")
-            });
+            // The job starts only now, because it is short enough to end while the writers get this far.
+            let start = Instant::now();
             while acked.load(Ordering::Relaxed) < 20 {
+                assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for acknowledged events");
                 std::thread::sleep(Duration::from_millis(1)); // between looks at the counter
             }
+            let id = start_job(&clients[0], round);
+            wait_for_job(&clients[0], &id, |job| {
+                job["state"] != "queued" && (has_reached_kill_epoch(job) || job["state"] == "succeeded")
+            });
+            id
         }));
         // Kill the cluster even if the wait panicked, because nothing else stops the writers.
         cluster.members().try_for_each(|member| member.kill()).unwrap();
-        outcome.unwrap();
-    });
+        outcome.unwrap()
+    })
 }
 
 /// Set `DOCENT_ROUNDS=20` for the full-length test.
@@ -108,9 +116,9 @@ fn repeatedly_killing_the_whole_cluster_loses_no_event_and_training_completes() 
     traffic.seed_histories(&cluster.client(0), 20).unwrap();
     let mut interrupted_jobs = 0;
     let mut resubmitted_jobs = 0;
-    for round in 0..rounds() {
-        let id = start_job(&cluster.client(0), round);
-        kill_cluster_during_training(&mut cluster, &traffic, round, &id);
+    let mut round = 0;
+    while round < rounds() || (interrupted_jobs == 0 && round < rounds() + MAX_EXTRA_ROUNDS) {
+        let id = kill_cluster_during_training(&mut cluster, &traffic, round);
         cluster.members().try_for_each(|member| member.start()).unwrap();
         cluster.wait_ready(WAIT_TIMEOUT).unwrap();
         traffic.acked_events().audit(&cluster).unwrap_or_else(|error| panic!("round {round}: {error:#}"));
@@ -130,12 +138,12 @@ fn repeatedly_killing_the_whole_cluster_loses_no_event_and_training_completes() 
             });
             assert_eq!(ended["state"], "succeeded", "{ended}");
         }
+        round += 1;
     }
     traffic.acked_events().audit(&cluster).unwrap();
     assert!(interrupted_jobs > 0, "no kill interrupted a training job, so the test proves nothing");
     println!(
-        "{} rounds, {interrupted_jobs} jobs interrupted, {resubmitted_jobs} of them started again, {} events acked",
-        rounds(),
+        "{round} rounds, {interrupted_jobs} jobs interrupted, {resubmitted_jobs} of them started again, {} events acked",
         traffic.acked_events().acked_count()
     );
     let response = cluster.client(2).recommend("u3", 10).unwrap();

@@ -70,6 +70,8 @@ NESTED_BODIES = {
         },
         {"list": "popular", "window": "1d", "category": "books"},
         {"list": "buy_again", "user_id": "ann", "event_types": ["view"]},
+        {"text": "a red mug", "values": {"by": "category", "items_per_value": 1}},
+        {"values": {"by": "category", "related_to": "books"}},
     ],
     "recommend_batch": [
         {"queries": [{"events": [{"item_id": "i7"}], "pins": [{"item_id": "i7", "position": 1}]}]},
@@ -107,6 +109,14 @@ COMBINATIONS = {
             "event_types": [None, ["view"]],
             "category": [None, "books"],
             "window": [None, "1d"],
+        },
+        {
+            "list": [None, "similar", "recently_viewed", "continue", "because_you_viewed", "latest"],
+            "user_id": [None, "ann"],
+            "item_ids": [None, ["i7"]],
+            "text": [None, "mug"],
+            "category": [None, "books"],
+            "values": [None, {"by": "category", "related_to": "books"}],
         },
         {"list": [None, "popular"], "user_id": ["ann"], "candidates": [None, ["i7"]], "candidate_scores": [[-1e300]]},
     ],

@@ -998,15 +998,15 @@ pub struct RecommendRequest {
     /// The time for which the model ranks, in milliseconds since 1970. Default: the cursor's, or else now.
     #[prost(int64, optional, tag = "40")]
     pub at_ms: ::core::option::Option<i64>,
-    /// One of `recommendations` (the default), `bought_together`, `buy_again`, `similar`, `popular` and `trending`. The
-    /// second takes a cart in `item_ids`, and `similar` takes one id there. `user_id` is optional for those two and for the
-    /// last two.
+    /// One of `recommendations` (the default), `bought_together`, `similar`, `popular`, `trending` and `latest`, or of
+    /// `buy_again`, `recently_viewed`, `continue` and `because_you_viewed`, which need a user. `bought_together` takes a
+    /// cart in `item_ids`, and `similar` takes one id there.
     #[prost(string, tag = "41")]
     pub list: ::prost::alloc::string::String,
-    /// For `buy_again`: up to 16 event types that count instead of purchases.
+    /// For the lists of a user's own items: up to 16 event types that count instead of the usual ones.
     #[prost(string, repeated, tag = "42")]
     pub event_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// For `popular` and `trending`: restricts the result to one category.
+    /// For `popular`, `trending` and `latest`: restricts the result to one category.
     #[prost(string, tag = "43")]
     pub category: ::prost::alloc::string::String,
     /// The user's vector, for a version with imported vectors of the same length. It needs no `user_id`.
@@ -1023,6 +1023,34 @@ pub struct RecommendRequest {
     /// together with the history. They are not stored, so send them to IngestEvents too.
     #[prost(message, repeated, tag = "53")]
     pub pending_events: ::prost::alloc::vec::Vec<BasketEvent>,
+    /// Lists the items that match this text, such as a wish or a page that is not in the catalog. It is not stored.
+    #[prost(string, tag = "54")]
+    pub text: ::prost::alloc::string::String,
+    /// Lists the values of a field in the place of items. `n` is then the number of values.
+    #[prost(message, optional, tag = "55")]
+    pub values: ::core::option::Option<ValuesRequest>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ValuesRequest {
+    /// The name of an item attribute, or `category`.
+    #[prost(string, tag = "1")]
+    pub by: ::prost::alloc::string::String,
+    /// A value of that field. The list then has the values that are related to it.
+    #[prost(string, tag = "2")]
+    pub related_to: ::prost::alloc::string::String,
+    /// The number of items in the row of each of the first 10 values, from 0 to 100.
+    #[prost(uint32, tag = "3")]
+    pub items_per_value: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecommendedValue {
+    #[prost(string, tag = "1")]
+    pub value: ::prost::alloc::string::String,
+    #[prost(float, tag = "2")]
+    pub score: f32,
+    /// The value's row, best first. The response's `items` has these items.
+    #[prost(string, repeated, tag = "3")]
+    pub item_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SimilarRequest {
@@ -1181,6 +1209,12 @@ pub struct RecommendResponse {
     /// Set if the items come from the scenario's fallback.
     #[prost(message, optional, tag = "13")]
     pub fallback: ::core::option::Option<UsedFallback>,
+    /// The values, best first, if the request set `values`.
+    #[prost(message, repeated, tag = "14")]
+    pub values: ::prost::alloc::vec::Vec<RecommendedValue>,
+    /// For `because_you_viewed`: the item of the user's history to which the others are similar.
+    #[prost(message, optional, tag = "15")]
+    pub source_item: ::core::option::Option<Item>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecommendedItem {
@@ -1188,7 +1222,8 @@ pub struct RecommendedItem {
     pub id: ::prost::alloc::string::String,
     #[prost(float, tag = "2")]
     pub score: f32,
-    /// One of `model`, `popular`, `similar`, `bought_together`, `history`, `pinned`, `explored`, `trial` and `search`.
+    /// One of `model`, `popular`, `similar`, `bought_together`, `history`, `latest`, `pinned`, `explored`, `trial` and
+    /// `search`.
     #[prost(string, tag = "3")]
     pub source: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "4")]
@@ -1207,6 +1242,9 @@ pub struct RecommendedItem {
     /// With `explain` and a `boost_formula`: the factor by which that multiplies the item's odds.
     #[prost(float, optional, tag = "31")]
     pub formula_factor: ::core::option::Option<f32>,
+    /// For `continue` and `recently_viewed`: the share of the item that the user has reached, if it is known.
+    #[prost(float, optional, tag = "32")]
+    pub progress: ::core::option::Option<f32>,
 }
 /// Why an item is in a list, in a form that a page can show.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1313,6 +1351,9 @@ pub struct RankingOptions {
     /// How far the user's taste may move candidates that have `candidate_scores`, from 0 to 1. Default: 0.3.
     #[prost(double, optional, tag = "34")]
     pub personalization: ::core::option::Option<f64>,
+    /// Finds similar items by their content alone, whoever has liked them.
+    #[prost(bool, optional, tag = "35")]
+    pub content_only: ::core::option::Option<bool>,
     /// The name of an item attribute that holds user ids. Items that list the requesting user there are excluded.
     #[prost(string, tag = "4")]
     pub exclude_own: ::prost::alloc::string::String,
@@ -2288,7 +2329,7 @@ pub struct RollbackModelRequest {
     #[prost(uint64, optional, tag = "2")]
     pub to: ::core::option::Option<u64>,
 }
-/// See docs/experiments.md. A metric is `clicks`, `purchases`, `revenue` or `total_revenue`.
+/// See docs/experiments.md. A metric is `clicks`, `goal`, `purchases`, `revenue` or `total_revenue`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StartExperimentRequest {
     #[prost(string, tag = "1")]
@@ -2468,6 +2509,12 @@ pub struct Experiment {
     /// False if the sales have currencies without a rate. Revenue is then only in the arms' `by_currency`.
     #[prost(bool, tag = "22")]
     pub is_revenue_comparable: bool,
+    /// What the metric `goal` counts, if the schema had a goal at the start.
+    #[prost(string, optional, tag = "23")]
+    pub goal: ::core::option::Option<::prost::alloc::string::String>,
+    /// The metrics to show. They leave out purchases and revenue while there are none.
+    #[prost(string, repeated, tag = "24")]
+    pub shown_metrics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2529,6 +2576,9 @@ pub struct ExperimentArm {
     /// The totals as they were paid. Empty if there is only one currency.
     #[prost(message, repeated, tag = "16")]
     pub by_currency: ::prost::alloc::vec::Vec<ArmRevenue>,
+    /// All events of the experiment's `goal` since each user's first list. Absent without one.
+    #[prost(message, optional, tag = "17")]
+    pub goal: ::core::option::Option<ArmMetric>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2606,6 +2656,8 @@ pub struct ArmDifferences {
     pub revenue: ::core::option::Option<MetricDifference>,
     #[prost(message, optional, tag = "5")]
     pub total_revenue: ::core::option::Option<MetricDifference>,
+    #[prost(message, optional, tag = "6")]
+    pub goal: ::core::option::Option<MetricDifference>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
@@ -2994,6 +3046,10 @@ pub struct ResultsReport {
     pub converted_currencies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "112")]
     pub unconverted_currencies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "113")]
+    pub goal: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "114")]
+    pub has_orders: bool,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3026,6 +3082,10 @@ pub struct ResultRow {
     pub is_fallback: bool,
     #[prost(message, repeated, tag = "14")]
     pub by_currency: ::prost::alloc::vec::Vec<CurrencyRevenue>,
+    #[prost(double, tag = "15")]
+    pub goal: f64,
+    #[prost(double, tag = "16")]
+    pub site_goal: f64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3852,6 +3912,9 @@ pub struct ExportRecommendationsRequest {
     /// The name of a scenario whose rules apply to every list.
     #[prost(string, tag = "4")]
     pub scenario: ::prost::alloc::string::String,
+    /// If true, each list has its items' titles and a `recommendation_id`, and counts in the results.
+    #[prost(bool, tag = "5")]
+    pub details: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecommendationPage {
@@ -3869,6 +3932,11 @@ pub struct UserRecommendations {
     pub user_id: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub item_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// With `details`: one title for each item, and the id that its clicks should carry.
+    #[prost(string, repeated, tag = "3")]
+    pub titles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub recommendation_id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetAudienceRequest {

@@ -54,7 +54,7 @@ pub(crate) fn run(input: &[u8]) {
         "study" => check_json(body, drop::<studies::StartStudyRequest>),
         "placement" => check_json(body, |placement: cluster::ChangePlacementRequest| drop(placement.into_change())),
         "experiment" => check_json(body, |request: experiments::StartExperimentRequest| {
-            drop(request.into_definition(&Default::default()))
+            drop(request.into_definition(&Default::default(), true))
         }),
         method => check_grpc(method, body),
     }

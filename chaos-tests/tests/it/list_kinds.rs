@@ -20,6 +20,7 @@ fn the_guide_to_the_questions_of_a_shop_works_as_written() {
             ("together", &["1 ┆ card", r#""id":"pegs""#], &[]),
             ("again", &["1 ┆ milk", "2 ┆ salt", "only 2 of 10 items"], &["│ 3 ┆"]),
             ("viewed", &["┆ tent-"], &["milk"]),
+            ("history", &["1 ┆ tent-4", "because of"], &["failed"]),
             ("similar", &["┆ camera-", "┆ similar"], &["milk"]),
             ("rows", &["buy-again:", "1 ┆ milk", "1 ┆ pegs", r#""results":[{"answer""#], &["failed", r#""error""#]),
             ("ancillary", &[], &["warning"]),

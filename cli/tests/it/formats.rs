@@ -98,7 +98,7 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
     inner!(MergeStep, VisitorState, shard::SnapshotStep);
     inner!(docent_types::purge::PurgeReport);
     inner!(docent_types::order_owner::HeldOrder);
-    inner!(docent_types::query::WindowScore);
+    inner!(docent_types::query::WindowScore, docent_types::history_list::HistoryList);
     inner!(docent_types::list_kind::ListKind, docent_types::list_kind::FallbackReason);
     inner!(docent_types::anonymity::SimilarityEvidence);
     inner!(docent_types::backup::BackupReport, docent_types::backup::ErasureListEntry);

@@ -176,6 +176,26 @@ export class DocentClient {
     return this.recommend({ ...request, list: "buy_again", user_id: userId }, options);
   }
 
+  /** Returns the items that a user has opened, newest first. */
+  recentlyViewed(userId: api.Id, request: ListRequest = {}, options?: CallOptions): Promise<api.RecommendResponse> {
+    return this.recommend({ ...request, list: "recently_viewed", user_id: userId }, options);
+  }
+
+  /** Returns the list `continue`: what a user has begun and not finished, each item with its `progress`. */
+  unfinished(userId: api.Id, request: ListRequest = {}, options?: CallOptions): Promise<api.RecommendResponse> {
+    return this.recommend({ ...request, list: "continue", user_id: userId }, options);
+  }
+
+  /** Returns the items that are similar to one of a user's recent ones, which is the response's `source_item`. */
+  becauseYouViewed(userId: api.Id, request: ListRequest = {}, options?: CallOptions): Promise<api.RecommendResponse> {
+    return this.recommend({ ...request, list: "because_you_viewed", user_id: userId }, options);
+  }
+
+  /** Returns the items that were published last. This needs no model. */
+  latest(request: ListRequest = {}, options?: CallOptions): Promise<api.RecommendResponse> {
+    return this.recommend({ ...request, list: "latest" }, options);
+  }
+
   /** Returns the most popular items. This needs no model. */
   popular(request: ListRequest = {}, options?: CallOptions): Promise<api.RecommendResponse> {
     return this.recommend({ ...request, list: "popular" }, options);

@@ -12,8 +12,8 @@ pub(crate) const PLANNED_LIFTS: &[f64] = &[0.2, 0.1, 0.05];
 /// Those for which the metrics are compared. The sales of two rows often differ by more than a shop's revenue can.
 const COMPARED_LIFTS: &[f64] = &[0.5, 0.2, 0.1, 0.05];
 /// The metrics that are suggested, beginning with the one that is closest to what a shop earns.
-const PREFERRED_METRICS: [ExperimentMetric; 3] =
-    [ExperimentMetric::TotalRevenue, ExperimentMetric::Purchases, ExperimentMetric::Clicks];
+const PREFERRED_METRICS: [ExperimentMetric; 4] =
+    [ExperimentMetric::TotalRevenue, ExperimentMetric::Goal, ExperimentMetric::Purchases, ExperimentMetric::Clicks];
 
 /// A forecast from the collection's last 28 days. `suggested_metric` is the best metric that has events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -69,7 +69,7 @@ impl ExperimentPlan {
         sample: &TrafficSample,
     ) -> ExperimentPlan {
         let metric = definition.metric;
-        let label = metric.label();
+        let label = definition.metric_label(metric);
         let durations = estimate_durations(PLANNED_LIFTS, |lift| sample.required_days(definition, lift));
         let mut message = if durations.is_empty() {
             format!("The last {SAMPLED_DAYS} days have too little data on {label} to say how long this will take.")
@@ -82,7 +82,7 @@ impl ExperimentPlan {
         };
         let metrics: &[ExperimentMetric] = if collection.has_arm_without_row(definition) {
             message += " The other metrics need a row in every arm, such as best sellers in the control.";
-            &[ExperimentMetric::TotalRevenue]
+            &[ExperimentMetric::TotalRevenue, ExperimentMetric::Goal]
         } else {
             &PREFERRED_METRICS
         };
@@ -93,7 +93,7 @@ impl ExperimentPlan {
             suggested_metric: suggested.metric,
             suggested_trust_browsers: suggested.trust_browsers,
             warnings: warnings(definition, sample),
-            metrics: ExperimentMetric::ALL.map(|metric| MetricForecast::new(metric, definition, sample)).into(),
+            metrics: definition.metrics().map(|metric| MetricForecast::new(metric, definition, sample)).collect(),
         }
     }
 }
@@ -111,7 +111,7 @@ fn warnings(definition: &ExperimentDefinition, sample: &TrafficSample) -> Vec<St
         warnings.push(format!(
             "only pages report {}, so nothing would be counted; decide by another metric, or count events from pages \
              too (trust_browsers)",
-            metric.label()
+            definition.metric_label(metric)
         ));
     }
     if definition.scenario.is_none() && definition.arms.iter().any(|arm| arm.scenario.is_some()) {

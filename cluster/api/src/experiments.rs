@@ -11,6 +11,7 @@ use docent_types::experiment::{
     ArmDefinition, ArmModel, AttributionRules, CONTROL_ARM, DEFAULT_ATTRIBUTION_WINDOW_HOURS, DEFAULT_REFUND_TYPES,
     ExperimentDefinition, ExperimentMetric, ExperimentState, invalid_attribution_window,
 };
+use docent_types::goal::DeclaredGoal;
 use docent_types::query::parse_window_hours;
 use docent_types::results::REVENUE_SCALE;
 use docent_types::statistics::{self, MeanComparison, Verdict};
@@ -35,7 +36,8 @@ pub struct StartExperimentRequest {
     /// The control, followed by the arms that are compared with it.
     #[serde(deserialize_with = "list::bounded")]
     pub arms: Vec<ArmRequest>,
-    /// Metric that decides the verdict. Default: `total_revenue` if the arms differ in `list`, or else `clicks`.
+    /// Metric that decides the verdict. Default: `clicks`. If the arms differ in `list`, it is `total_revenue`, or `goal`
+    /// for a site that has one and no purchases.
     #[schema(value_type = Option<external_schemas::ExperimentMetric>)]
     pub metric: Option<ExperimentMetric>,
     /// Time after a click within which a purchase of that item counts: `1h` to `90d`. Default: `7d`.
@@ -71,10 +73,11 @@ pub struct ArmRequest {
 
 impl StartExperimentRequest {
     /// Fills in the defaults, some of which come from the schema and the scenarios, and validates the result.
+    /// `can_count_goal` is false until an upgrade is finalized.
     ///
     /// # Errors
-    /// `Invalid`, naming the field.
-    pub fn into_definition(self, collection: &CollectionState) -> Result<ExperimentDefinition> {
+    /// `Invalid`, naming the field; `Conflict` for the metric `goal` without a goal.
+    pub fn into_definition(self, collection: &CollectionState, can_count_goal: bool) -> Result<ExperimentDefinition> {
         let mut arms = Vec::with_capacity(self.arms.len());
         for (index, ArmRequest { name, weight, scenario, version, schedule }) in self.arms.into_iter().enumerate() {
             let model = match (version, schedule) {
@@ -92,6 +95,7 @@ impl StartExperimentRequest {
             Some(text) => parse_window_hours(text).map_err(|_| invalid_attribution_window())?,
             None => DEFAULT_ATTRIBUTION_WINDOW_HOURS,
         };
+        let goal = collection.schema.counted_goal().filter(|_| can_count_goal);
         let mut definition = ExperimentDefinition {
             name: self.name,
             scenario: self.scenario,
@@ -103,6 +107,8 @@ impl StartExperimentRequest {
                 purchase_types: self.purchase_types.unwrap_or_else(|| collection.schema.purchase_types()),
                 refund_types: self.refund_types.unwrap_or_else(|| DEFAULT_REFUND_TYPES.map(str::to_owned).into()),
                 trust_browsers: self.trust_browsers.unwrap_or_default(),
+                goal_type: goal.map(|goal| goal.event_type.to_owned()),
+                is_goal_value: goal.is_some_and(|goal| goal.is_value),
             },
         };
         definition.validate()?;
@@ -110,12 +116,19 @@ impl StartExperimentRequest {
         let list_kinds = collection.arm_list_kinds(&definition);
         let varies_list = list_kinds.iter().any(|kind| *kind != list_kinds[CONTROL_ARM]);
         let has_arm_without_row = collection.has_arm_without_row(&definition);
+        let aims_at_goal = goal.is_some() && !collection.has_recent_purchases();
+        let site_metric = if aims_at_goal { ExperimentMetric::Goal } else { ExperimentMetric::TotalRevenue };
         if self.metric.is_none() && (varies_list || has_arm_without_row) {
-            definition.metric = ExperimentMetric::TotalRevenue;
+            definition.metric = site_metric;
         }
         for (field, metric) in [("metric", self.metric), ("guardrail", self.guardrail)] {
-            if has_arm_without_row && metric.is_some_and(|metric| metric != ExperimentMetric::TotalRevenue) {
-                let message = format!("an arm without a row gets no clicks, so the {field} must be total_revenue");
+            if metric == Some(ExperimentMetric::Goal) && goal.is_none() {
+                let message = "the metric goal needs a goal in the schema that is no purchase, and a finalized upgrade";
+                return Err(Error::new(docent_types::ErrorKind::Conflict, message).with_field_prefix(field));
+            }
+            if has_arm_without_row && metric.is_some_and(|metric| !metric.needs_no_row()) {
+                let message =
+                    format!("an arm without a row gets no clicks, so the {field} must be {}", site_metric.name());
                 return Err(Error::invalid(field, message));
             }
         }
@@ -169,6 +182,12 @@ pub struct Experiment {
     /// False if the sales have several currencies that the schema's exchange rates do not convert. Revenue then decides
     /// nothing, and is 0 everywhere but in the arms' `by_currency`.
     pub is_revenue_comparable: bool,
+    /// What the metric `goal` counts, such as `subscribe`. It is null unless the schema had a goal at the start.
+    pub goal: Option<String>,
+    /// The metrics that a report for people should show. They leave out purchases and revenue while there are none.
+    #[serde(default)]
+    #[schema(value_type = Vec<external_schemas::ExperimentMetric>)]
+    pub shown_metrics: Vec<ExperimentMetric>,
     pub verdict: ExperimentConclusion,
     pub sample_ratio: SampleRatio,
     /// The control, followed by the other arms.
@@ -240,6 +259,8 @@ pub struct ExperimentArm {
     pub purchases: ArmMetric,
     pub revenue: ArmMetric,
     pub total_revenue: ArmMetric,
+    /// It is null in an experiment without a goal.
+    pub goal: Option<ArmMetric>,
     /// Changes with everything that a roll-out of the arm would copy, activate or replace. Send it as `if_fingerprint`.
     #[serde(default)]
     pub fingerprint: String,
@@ -327,6 +348,8 @@ pub struct ArmDifferences {
     pub purchases: MetricDifference,
     pub revenue: MetricDifference,
     pub total_revenue: MetricDifference,
+    /// It is null in an experiment without a goal.
+    pub goal: Option<MetricDifference>,
 }
 
 /// A difference per user.
@@ -363,7 +386,7 @@ impl Experiment {
             history.push(results.history_point(counts.counted_at_ms));
         }
 
-        let AttributionRules { window_hours, purchase_types, refund_types, trust_browsers } =
+        let AttributionRules { window_hours, purchase_types, refund_types, trust_browsers, .. } =
             definition.attribution.clone();
         let is_whole_days = window_hours.is_multiple_of(24);
         Experiment {
@@ -388,6 +411,8 @@ impl Experiment {
             is_final: state.is_final,
             currency: currencies.counted().first().filter(|_| currencies.is_comparable()).map(ToString::to_string),
             is_revenue_comparable: currencies.is_comparable(),
+            goal: definition.attribution.goal().map(DeclaredGoal::name),
+            shown_metrics: shown_metrics(definition, &arms, collection),
             verdict: ExperimentConclusion::new(state, counts, &results.verdict, &arms),
             sample_ratio: SampleRatio {
                 is_mismatch: results.sample_ratio.is_mismatch(),
@@ -398,6 +423,23 @@ impl Experiment {
             arms,
         }
     }
+}
+
+/// Returns the metrics that say something. A site without orders gets none about purchases, unless it decides by one.
+fn shown_metrics(
+    definition: &ExperimentDefinition,
+    arms: &[ExperimentArm],
+    collection: &CollectionState,
+) -> Vec<ExperimentMetric> {
+    let is_about_orders =
+        |metric: ExperimentMetric| !matches!(metric, ExperimentMetric::Clicks | ExperimentMetric::Goal);
+    let has_sales = |arm: &ExperimentArm| {
+        arm.purchases.total != 0.0 || arm.total_revenue.total != 0.0 || !arm.by_currency.is_empty()
+    };
+    let has_orders = collection.has_recent_purchases()
+        || arms.iter().any(has_sales)
+        || definition.guardrail.into_iter().chain([definition.metric]).any(is_about_orders);
+    definition.metrics().filter(|metric| has_orders || !is_about_orders(*metric)).collect()
 }
 
 /// Returns the warnings that follow from an experiment's state.
@@ -447,7 +489,7 @@ fn omission_warnings(
                 warnings.push(format!(
                     "outliers in arm {} are capped: the figures per user leave out {excess} of its {}",
                     arm.name,
-                    metric.label()
+                    definition.metric_label(metric)
                 ));
             }
         }
@@ -483,7 +525,7 @@ impl ExperimentConclusion {
         arms: &[ExperimentArm],
     ) -> ExperimentConclusion {
         let metric = state.definition.metric;
-        let metric_name = metric.label();
+        let metric_name = state.definition.metric_label(metric);
         let control = &arms[CONTROL_ARM];
         let incomparable = describe_incomparable_revenue(counts).filter(|_| metric.is_revenue());
         let (outcome, winner, message) = match verdict {
@@ -515,7 +557,10 @@ impl ExperimentConclusion {
             }
             ExperimentVerdict::Improved(indexes) => {
                 let best = &arms[indexes[0]];
-                let difference = best.metric(metric).comparison.map_or(0.0, |comparison| comparison.difference);
+                let difference = best
+                    .metric(metric)
+                    .and_then(|figures| figures.comparison)
+                    .map_or(0.0, |comparison| comparison.difference);
                 let mut message = format!(
                     "Arm {} is clearly higher than {} on {metric_name} per user, by {difference:.3}.",
                     best.name, control.name
@@ -567,19 +612,21 @@ impl ExperimentArm {
             purchases: ArmMetric::new(result, ExperimentMetric::Purchases),
             revenue: ArmMetric::new(result, ExperimentMetric::Revenue),
             total_revenue: ArmMetric::new(result, ExperimentMetric::TotalRevenue),
+            goal: state.definition.attribution.goal().map(|_| ArmMetric::new(result, ExperimentMetric::Goal)),
             fingerprint: collection.arm_fingerprint(state, index),
             untested_scenarios: collection.untested_scenarios(state, index),
             by_currency: by_currency.collect(),
         }
     }
 
-    /// Returns the arm's figures for one metric.
-    pub fn metric(&self, metric: ExperimentMetric) -> &ArmMetric {
+    /// Returns the arm's figures for one metric, if the experiment counts it.
+    pub fn metric(&self, metric: ExperimentMetric) -> Option<&ArmMetric> {
         match metric {
-            ExperimentMetric::Clicks => &self.clicks,
-            ExperimentMetric::Purchases => &self.purchases,
-            ExperimentMetric::Revenue => &self.revenue,
-            ExperimentMetric::TotalRevenue => &self.total_revenue,
+            ExperimentMetric::Clicks => Some(&self.clicks),
+            ExperimentMetric::Purchases => Some(&self.purchases),
+            ExperimentMetric::Revenue => Some(&self.revenue),
+            ExperimentMetric::TotalRevenue => Some(&self.total_revenue),
+            ExperimentMetric::Goal => self.goal.as_ref(),
         }
     }
 }
@@ -629,6 +676,7 @@ impl ExperimentHistoryPoint {
             purchases: estimates.purchases.into(),
             revenue: estimates.revenue.into(),
             total_revenue: estimates.total_revenue.into(),
+            goal: definition.attribution.goal().map(|_| estimates.goal.into()),
         });
         ExperimentHistoryPoint { counted_at_ms: point.counted_at_ms, users: point.user_count, arms: arms.collect() }
     }

@@ -33,14 +33,14 @@ macro_rules! enumerations {
 }
 
 enumerations! {
-    /// Kind of list. `bought_together` takes a cart in `item_ids`, and `similar` takes one id there. `buy_again` needs
-    /// `user_id`, which is optional for those two, `popular` and `trending`. Only a scenario can have `none`.
+    /// Kind of list. `bought_together` takes a cart in `item_ids`, and `similar` takes one id there. `buy_again`,
+    /// `recently_viewed`, `continue` and `because_you_viewed` need a user, who is optional for the others. Only a scenario can have `none`.
     ListKind: list_kind::ListKind;
     /// Why a fallback was served: the request lacks the item or user that the list needs, the catalog lacks the item,
     /// the model has no usable history of the user, or the list had only pins and backfill.
     FallbackReason: list_kind::FallbackReason;
     /// Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own
-    /// purchases, a pin, or exploration.
+    /// events, its date, a match with a text or a search, a pin, or exploration.
     ItemSource: query::ItemSource;
     /// Kind of an item's main reason. More kinds may be added, so show `text` for an unknown one.
     ReasonKind: reason::ReasonKind;
@@ -48,7 +48,8 @@ enumerations! {
     ExplainVerdict: query::ExplainVerdict;
     /// A quantity that is measured for each user. `clicks`: recommended items that received a positive event.
     /// `purchases`: purchases of clicked items. `revenue`: their value. `total_revenue`: the value of all purchases
-    /// since the user's first list, clicked or not. Refunds are subtracted from all three.
+    /// since the user's first list, clicked or not. Refunds are subtracted from all three. `goal`: all events of the
+    /// schema's goal since the user's first list.
     ExperimentMetric: experiment::ExperimentMetric;
     /// How a model compares with its baseline. It is `undecided` unless the 95 % interval of the gain excludes zero.
     BaselineVerdict: quality::headline::BaselineVerdict;

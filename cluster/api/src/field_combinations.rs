@@ -15,7 +15,12 @@ pub(crate) fn add_to(schemas: &mut Value) {
     for (name, condition) in [
         (
             "RecommendRequest",
-            all_of([fields_of_each_list(), scores_belong_to_candidates(), pending_events_need_a_user()]),
+            all_of([
+                fields_of_each_list(),
+                scores_belong_to_candidates(),
+                pending_events_need_a_user(),
+                values_have_one_subject_and_one_page(),
+            ]),
         ),
         ("IngestEventsRequest", any_of([lacks(&["columns"]), if_present("events", json!({"maxItems": 0}))])),
         ("Reserve", count_or_share()),
@@ -39,19 +44,28 @@ pub(crate) fn add_to(schemas: &mut Value) {
 fn fields_of_each_list() -> Value {
     let has_user = any_of([has("user_id"), has("session_id")]);
     let has_only_page_item = all_of([has("item_id"), lacks(&["item_ids"])]);
+    let has_related_value = has_matching("values", all_of([json!({"type": "object"}), has("related_to")]));
     let user_or_basket = any_of([
-        all_of([any_of([has_user.clone(), has("user_vector"), has("scenario")]), lacks(&["item_ids", "events"])]),
+        all_of([
+            any_of([has_user.clone(), has("user_vector"), has("scenario"), has_related_value]),
+            lacks(&["item_ids", "events"]),
+        ]),
         all_of([has("item_ids"), lacks(&["events"])]),
         all_of([has("events"), lacks(&["item_ids"])]),
     ]);
-    any_of([
+    let about_text = all_of([
+        has("text"),
+        if_present("list", json!({"enum": ["recommendations", "similar", null]})),
+        lacks(&["item_ids", "events", "event_types", "category", "window", "user_vector", "candidate_scores"]),
+    ]);
+    let about_users_or_items = any_of([
         all_of([
             lacks_or_equals("list", "recommendations"),
             user_or_basket,
             lacks(&["event_types", "category", "window"]),
         ]),
         all_of([
-            equals("list", "buy_again"),
+            has_matching("list", json!({"enum": ["buy_again", "recently_viewed", "continue", "because_you_viewed"]})),
             has_user,
             lacks(&["item_ids", "events", "category", "window", "user_vector"]),
         ]),
@@ -72,7 +86,16 @@ fn fields_of_each_list() -> Value {
             has_matching("list", json!({"enum": ["popular", "trending"]})),
             lacks(&["item_ids", "events", "event_types", "user_vector"]),
         ]),
-    ])
+        all_of([equals("list", "latest"), lacks(&["item_ids", "events", "event_types", "window", "user_vector"])]),
+    ]);
+    any_of([about_text, all_of([lacks(&["text"]), about_users_or_items])])
+}
+
+fn values_have_one_subject_and_one_page() -> Value {
+    let has_no_other_subject =
+        all_of([lacks_or_equals("list", "recommendations"), lacks(&["text", "item_ids", "events", "user_vector"])]);
+    let has_one_subject = any_of([if_present("values", lacks(&["related_to"])), has_no_other_subject]);
+    any_of([lacks(&["values"]), all_of([lacks(&["cursor"]), has_one_subject])])
 }
 
 fn pending_events_need_a_user() -> Value {

@@ -19,8 +19,8 @@ use docent_types::id::SESSION_USER_PREFIX;
 use docent_types::import::MAX_IMPORTS;
 use docent_types::limits::{
     MAX_ATTRIBUTE_BYTES, MAX_ATTRIBUTES, MAX_BASKET_SIZE, MAX_BATCH_QUERIES, MAX_BATCH_SIZE, MAX_BLOCKS,
-    MAX_BUY_AGAIN_TYPES, MAX_CATEGORIES, MAX_CATEGORY_BYTES, MAX_COLLECTION_NAME_BYTES, MAX_CONTEXT_ENTRIES,
-    MAX_DESCRIPTION_BYTES, MAX_EVENT_ID_BYTES, MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_PENDING_EVENTS,
+    MAX_CATEGORIES, MAX_CATEGORY_BYTES, MAX_COLLECTION_NAME_BYTES, MAX_CONTEXT_ENTRIES, MAX_DESCRIPTION_BYTES,
+    MAX_EVENT_ID_BYTES, MAX_EXCLUDED_ITEMS, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_PENDING_EVENTS, MAX_REQUEST_EVENT_TYPES,
     MAX_RESPONSE_ITEMS, MAX_ROWS, MAX_STORED_DAYS, MAX_STORED_ITEMS, MAX_STORED_RECOMMENDATIONS, MAX_TEXT_BYTES,
 };
 use docent_types::listing::MAX_TITLE_QUERY_BYTES;
@@ -40,6 +40,7 @@ use docent_types::schema::feature::{MAX_FEATURES, MAX_WINDOW_DAYS};
 use docent_types::schema::orders::{AmountMeaning, MAX_ORDER_ANSWERS, StatusMeaning};
 use docent_types::schema::{MAX_ANCILLARY_ITEMS, MAX_HIDE_DAYS, MAX_TYPES};
 use docent_types::study::{MAX_CHOICES, MAX_DIMENSIONS, MAX_TRIALS, METRICS};
+use docent_types::value_list::MAX_ITEMS_PER_VALUE;
 use serde_json::{Value, json};
 
 use Limit::{
@@ -198,7 +199,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("RecommendBatchRequest", "queries", Entries(0, MAX_BATCH_QUERIES)),
     ("RecommendRowsRequest", "rows", Entries(1, MAX_ROWS)),
     ("RecommendRowsRequest", "session_id", SESSION_ID),
-    ("RecommendRequest", "event_types", All(&[Entries(1, MAX_BUY_AGAIN_TYPES), Each(&LABEL)])),
+    ("RecommendRequest", "event_types", All(&[Entries(1, MAX_REQUEST_EVENT_TYPES), Each(&LABEL)])),
     ("RecommendRequest", "item_ids", Entries(0, MAX_BASKET_SIZE)),
     ("RecommendRequest", "events", Entries(0, MAX_BASKET_SIZE)),
     ("RecommendRequest", "pending_events", Entries(0, MAX_PENDING_EVENTS)),
@@ -213,6 +214,10 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("RecommendRequest", "filters", Entries(0, MAX_FILTER_RULES)),
     ("RecommendRequest", "session_id", SESSION_ID),
     ("RecommendRequest", "category", CATEGORY),
+    ("RecommendRequest", "text", Text(1, MAX_DESCRIPTION_BYTES)),
+    ("ValuesRequest", "by", LABEL),
+    ("ValuesRequest", "related_to", CATEGORY),
+    ("ValuesRequest", "items_per_value", Integer(0, MAX_ITEMS_PER_VALUE)),
     ("RecommendRequest", "at", REQUEST_TIME),
     ("RecommendRequest", "scenario", NAME),
     ("RecommendRequest", "cursor", Pattern(patterns::CURSOR)),

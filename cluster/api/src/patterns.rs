@@ -4,7 +4,7 @@
 
 use docent_types::collection::MAX_DROP_KEEP_MS;
 use docent_types::experiment::MAX_ATTRIBUTION_WINDOW_HOURS;
-use docent_types::limits::{MAX_BUY_AGAIN_TYPES, MAX_NAME_BYTES, MAX_WINDOW_HOURS};
+use docent_types::limits::{MAX_NAME_BYTES, MAX_REQUEST_EVENT_TYPES, MAX_WINDOW_HOURS};
 use docent_types::schema::MAX_HIDE_DAYS;
 use docent_types::schema::attribute::MAX_VECTOR_LENGTH;
 
@@ -140,7 +140,7 @@ pub(crate) fn place() -> String {
 /// Names of event types with commas between them.
 pub(crate) fn event_type_list() -> String {
     let name = format!("[^,]{{1,{MAX_NAME_BYTES}}}");
-    format!("^{name}(,{name}){{0,{}}}$", MAX_BUY_AGAIN_TYPES - 1)
+    format!("^{name}(,{name}){{0,{}}}$", MAX_REQUEST_EVENT_TYPES - 1)
 }
 
 /// An origin as browsers send it.

@@ -12,7 +12,7 @@ use docent_types::list_kind::{FallbackReason, ListKind};
 use docent_types::query::{self, ExplainVerdict, ItemSource};
 use docent_types::reason::{self, ReasonKind};
 use docent_types::schema::AttributeTypes;
-use docent_types::{ItemId, with_request_options};
+use docent_types::{ItemId, value_list, with_request_options};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -59,10 +59,16 @@ with_request_options! {
         /// The user's vector, for a version with imported vectors of the same length. It needs no `user_id`.
         #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
         pub user_vector: Option<Vec<f32>>,
-        /// For `buy_again`: the event types that count instead of purchases, such as `play`.
+        /// For the lists of a user's own items: the event types that count instead of the usual ones, such as `play`.
         #[serde(default, deserialize_with = "list::optional", skip_serializing_if = "Option::is_none")]
         pub event_types: Option<Vec<String>>,
-        /// For `popular` and `trending`: the category of the items.
+        /// Lists the items that match this text, such as a wish or a page that is not in the catalog. It is not stored.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub text: Option<String>,
+        /// Lists the values of a field, such as categories or authors, in the place of items. `n` is their number.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub values: Option<ValuesRequest>,
+        /// For `popular`, `trending` and `latest`: the category of the items.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub category: Option<String>,
         /// Time for which the model ranks, at most 366 days ahead. Default: the cursor's, or else now.
@@ -116,6 +122,43 @@ impl RecommendRequest {
     /// Returns the name of the reserved field that the request sets, if any.
     pub fn reserved_field(&self) -> Option<&'static str> {
         self.min_coverage.map(|_| "min_coverage")
+    }
+}
+
+/// Which values to list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ValuesRequest {
+    /// Name of an item attribute, or `category`.
+    pub by: String,
+    /// A value of that field. The list then has the values that are related to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub related_to: Option<String>,
+    /// Number of items in the row of each of the first 10 values. Default: 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub items_per_value: Option<u32>,
+}
+
+/// A recommended value of a field.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct RecommendedValue {
+    /// The value as the items have it.
+    pub value: String,
+    /// Score from 0 to 1, which is comparable only within one response.
+    pub score: f32,
+    /// Ids of the items in the value's row, best first. The response's `items` has their metadata.
+    pub item_ids: Vec<String>,
+}
+
+impl From<ValuesRequest> for value_list::ValuesRequest {
+    fn from(ValuesRequest { by, related_to, items_per_value }: ValuesRequest) -> value_list::ValuesRequest {
+        value_list::ValuesRequest { by, related_to, items_per_value: items_per_value.unwrap_or(0) }
+    }
+}
+
+impl From<value_list::RecommendedValue> for RecommendedValue {
+    fn from(value_list::RecommendedValue { value, score, item_ids }: value_list::RecommendedValue) -> RecommendedValue {
+        RecommendedValue { value, score, item_ids: item_ids.into_iter().map(Into::into).collect() }
     }
 }
 
@@ -174,6 +217,12 @@ pub struct RecommendResponse {
     pub recommendation_id: String,
     /// Items, best first.
     pub items: Vec<RecommendedItem>,
+    /// Values, best first, if the request set `values`. `items` then has the items of all their rows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub values: Vec<RecommendedValue>,
+    /// For `because_you_viewed`: the item of the user's history to which the others are similar.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_item: Option<Item>,
     /// The model that ranked the items.
     pub model: ModelRef,
     /// How much of the catalog was searched.
@@ -243,6 +292,9 @@ pub struct RecommendedItem {
     /// With `exploration`: the probability of this item in this position, given the items above it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probability: Option<f32>,
+    /// For `continue` and `recently_viewed`: the share of the item that the user has reached, if it is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<f32>,
     /// The item's metadata, if its shard responded in time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub item: Option<Item>,
@@ -524,6 +576,7 @@ impl RecommendedItem {
             score: item.score,
             source: item.source,
             probability: item.probability,
+            progress: item.progress,
             reasons: item.reasons.into_iter().map(Into::into).collect(),
             main_reason: item.main_reason.map(|reason| (*reason).into()),
             features: item.features.into_iter().map(Into::into).collect(),
@@ -539,6 +592,11 @@ impl RecommendResponse {
         RecommendResponse {
             recommendation_id: response.recommendation_id,
             items: response.items.into_iter().map(|item| RecommendedItem::new(item, types)).collect(),
+            values: response.values.into_iter().map(Into::into).collect(),
+            source_item: response
+                .source_item
+                .and_then(|source| source.item)
+                .map(|item| Item::from_metadata(item, types)),
             model: ModelRef { version: response.model.version },
             coverage: response.coverage.into(),
             session: response.session,

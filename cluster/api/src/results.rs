@@ -105,7 +105,7 @@ pub struct ResultsReport {
     pub counted_at_ms: i64,
     /// The whole period, for all lists or for those of the requested scenario.
     pub total: ResultRow,
-    /// The rows, by day and then by descending revenue.
+    /// The rows, by day and then by descending revenue, goal and clicks.
     pub rows: Vec<ResultRow>,
     /// What the figures count and what they cannot tell, in sentences to show beside them.
     pub attribution: Vec<String>,
@@ -120,6 +120,11 @@ pub struct ResultsReport {
     /// The currencies without a rate. Their revenue is only in the rows' `by_currency`.
     #[serde(default)]
     pub unconverted_currencies: Vec<String>,
+    /// What the rows' `goal` counts: the schema's goal, such as `subscribe`. It is null if that is a purchase or absent.
+    pub goal: Option<String>,
+    /// False if the period has no purchase at all. A report for people should then leave out orders and revenue.
+    #[serde(default)]
+    pub has_orders: bool,
 }
 
 /// The figures of one day, scenario or item, or of a combination of these.
@@ -155,6 +160,12 @@ pub struct ResultRow {
     /// The amounts as they were paid, with the report's currency first. It is empty if the period has no other.
     #[serde(default)]
     pub by_currency: Vec<CurrencyRevenue>,
+    /// The credited events of the report's `goal`, or the sum of their values if that is the goal.
+    #[serde(default)]
+    pub goal: f64,
+    /// The same for all events of the goal on the row's day, or else in the period.
+    #[serde(default)]
+    pub site_goal: f64,
 }
 
 /// A row's revenue in one currency.
@@ -179,8 +190,8 @@ impl CurrencyRevenue {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct ResultsWarning {
     /// One of `missing_shard`, `outdated`, `more_rows`, `incomplete_items`, `unknown_scenario`, `no_impressions`,
-    /// `no_clicks`, `no_purchases`, `unpriced_purchases`, `browser_purchases`, `unproven_events` and
-    /// `mixed_currencies`. More may be added.
+    /// `no_clicks`, `no_goal_events`, `no_purchases`, `unpriced_purchases`, `browser_purchases`, `unproven_events`
+    /// and `mixed_currencies`. More may be added.
     pub kind: String,
     /// What is missing, and what to do about it.
     pub message: String,
@@ -188,7 +199,7 @@ pub struct ResultsWarning {
 
 impl ResultsReport {
     /// Returns the rows as CSV with a header. The column `warnings` has the kinds of the report's warnings. Two columns
-    /// follow for each entry of `by_currency`, so that no column mixes currencies.
+    /// follow for each entry of `by_currency`, so that no column mixes currencies, and two for the goal if there is one.
     ///
     /// # Errors
     /// `Unavailable` if a shard is missing, because a file with too low sums would outlast the outage.
@@ -201,6 +212,9 @@ impl ResultsReport {
         for label in self.total.by_currency.iter().map(CurrencyRevenue::label) {
             csv.push_str(&format!(",revenue_{label},shop_revenue_{label}"));
         }
+        if self.goal.is_some() {
+            csv.push_str(",goal,site_goal");
+        }
         csv.push('\n');
         for row in &self.rows {
             let texts = [&row.day, &row.scenario, &row.list, &row.item_id];
@@ -211,6 +225,9 @@ impl ResultsReport {
             cells.push(kinds.join(" "));
             for paid in &row.by_currency {
                 cells.extend([paid.revenue.to_string(), paid.shop_revenue.to_string()]);
+            }
+            if self.goal.is_some() {
+                cells.extend([row.goal.to_string(), row.site_goal.to_string()]);
             }
             csv.push_str(&cells.join(","));
             csv.push('\n');

@@ -208,6 +208,8 @@ impl FromStr for ApiKeyKind {
 
 /// The name by which a [`BrowserScope`] lists an item's main reason among the attributes that responses include.
 pub const REASON_ATTRIBUTE: &str = "docent.reason";
+/// The name by which a key's list of attributes lets browsers ask for the items that match a text.
+pub const TEXT_ATTRIBUTE: &str = "docent.text";
 
 /// The limits of a publishable key, or of all tokens of a signing key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

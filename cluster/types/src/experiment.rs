@@ -15,6 +15,7 @@ use crate::codec::{FieldSince34, FieldSince35, FieldSince36};
 use crate::collection::CollectionState;
 use crate::error::{Error, Result};
 use crate::event;
+use crate::goal::DeclaredGoal;
 use crate::list_kind::ListKind;
 use crate::metadata::{ClusterMetadata, ModelState};
 use crate::order_line::{CANCELLATION_TYPE, RETURN_TYPE};
@@ -68,12 +69,15 @@ pub enum ExperimentMetric {
     Revenue,
     /// The value of all purchases since the enrollment, less refunds. Only this shows whether a shop sells more.
     TotalRevenue,
+    /// All events of the schema's goal since the enrollment, or their values.
+    Goal,
 }
 
 impl ExperimentMetric {
     /// All metrics, in the order in which they are reported.
-    pub const ALL: [ExperimentMetric; 4] = [
+    pub const ALL: [ExperimentMetric; 5] = [
         ExperimentMetric::Clicks,
+        ExperimentMetric::Goal,
         ExperimentMetric::Purchases,
         ExperimentMetric::Revenue,
         ExperimentMetric::TotalRevenue,
@@ -86,6 +90,7 @@ impl ExperimentMetric {
             ExperimentMetric::Purchases => "purchases",
             ExperimentMetric::Revenue => "revenue",
             ExperimentMetric::TotalRevenue => "total_revenue",
+            ExperimentMetric::Goal => "goal",
         }
     }
 
@@ -94,10 +99,16 @@ impl ExperimentMetric {
         matches!(self, ExperimentMetric::Revenue | ExperimentMetric::TotalRevenue)
     }
 
-    /// Returns the metric's name in a sentence.
-    pub fn label(self) -> &'static str {
+    /// Returns true if the metric counts what users do whether or not they have clicked on a list.
+    pub fn needs_no_row(self) -> bool {
+        matches!(self, ExperimentMetric::TotalRevenue | ExperimentMetric::Goal)
+    }
+
+    /// Returns the metric's name in a sentence. `goal` is the name of the experiment's goal.
+    pub fn label(self, goal: Option<&str>) -> &str {
         match self {
             ExperimentMetric::Clicks | ExperimentMetric::Purchases => self.name(),
+            ExperimentMetric::Goal => goal.unwrap_or(self.name()),
             ExperimentMetric::Revenue => "attributed revenue",
             ExperimentMetric::TotalRevenue => "total revenue",
         }
@@ -110,6 +121,7 @@ impl ExperimentMetric {
             ExperimentMetric::Purchases => "Which row sells more items, but not whether the shop does.",
             ExperimentMetric::Revenue => "Which row earns more, but not whether the shop does.",
             ExperimentMetric::TotalRevenue => "What a row adds to the revenue of the whole shop.",
+            ExperimentMetric::Goal => "What a row adds to the goal of the whole site.",
         }
     }
 
@@ -120,7 +132,7 @@ impl ExperimentMetric {
     pub fn parse(field: &str, name: &str) -> Result<ExperimentMetric> {
         let metric = ExperimentMetric::ALL.into_iter().find(|metric| metric.name() == name);
         metric.ok_or_else(|| {
-            Error::invalid(field, format!("{field} must be clicks, purchases, revenue or total_revenue"))
+            Error::invalid(field, format!("{field} must be clicks, goal, purchases, revenue or total_revenue"))
         })
     }
 }
@@ -157,6 +169,19 @@ pub struct AttributionRules {
     /// Whether events from browsers count like those of the backend. Otherwise their clicks only credit purchases.
     #[serde(with = "FieldSince34::<4>")]
     pub trust_browsers: bool,
+    /// The event type of the schema's [counted goal](crate::schema::Schema::counted_goal) at the start.
+    #[serde(with = "FieldSince36::<5>")]
+    pub goal_type: Option<String>,
+    /// Whether the values of those events count, and not their number.
+    #[serde(with = "FieldSince36::<6>")]
+    pub is_goal_value: bool,
+}
+
+impl AttributionRules {
+    /// Returns what [`ExperimentMetric::Goal`] counts, if the experiment has that metric.
+    pub fn goal(&self) -> Option<DeclaredGoal<'_>> {
+        Some(DeclaredGoal { event_type: self.goal_type.as_deref()?, is_value: self.is_goal_value })
+    }
 }
 
 /// An experiment as its author declared it. It never changes, because results would otherwise mix two experiments.
@@ -203,6 +228,17 @@ impl ExperimentDefinition {
             }
             event::validate_name("type", name)
         })
+    }
+
+    /// Returns the metrics that the experiment counts.
+    pub fn metrics(&self) -> impl Iterator<Item = ExperimentMetric> {
+        let has_goal = self.attribution.goal_type.is_some();
+        ExperimentMetric::ALL.into_iter().filter(move |metric| has_goal || *metric != ExperimentMetric::Goal)
+    }
+
+    /// Returns a metric's name in a sentence. The goal has its own.
+    pub fn metric_label(&self, metric: ExperimentMetric) -> String {
+        metric.label(self.attribution.goal().map(DeclaredGoal::name).as_deref()).to_owned()
     }
 
     /// Returns true if some arm is not served by the live version.
@@ -406,6 +442,7 @@ impl EarlierOutcome {
             ExperimentMetric::Clicks => f64::from(self.click_count),
             ExperimentMetric::Purchases => f64::from(self.purchase_count),
             ExperimentMetric::Revenue | ExperimentMetric::TotalRevenue => self.revenue(),
+            ExperimentMetric::Goal => 0.0,
         }
     }
 
@@ -516,6 +553,8 @@ mod tests {
             metric: ExperimentMetric::Clicks,
             guardrail: None,
             attribution: AttributionRules {
+                goal_type: None,
+                is_goal_value: false,
                 window_hours: 1,
                 purchase_types: Vec::new(),
                 refund_types: Vec::new(),

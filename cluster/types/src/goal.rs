@@ -49,7 +49,19 @@ pub struct DeclaredGoal<'a> {
     pub is_value: bool,
 }
 
+impl DeclaredGoal<'_> {
+    /// Returns the goal as a schema writes it, such as `subscribe` or `watch.value`.
+    pub fn name(self) -> String {
+        format!("{}{}", self.event_type, if self.is_value { VALUE_SUFFIX } else { "" })
+    }
+}
+
 impl Schema {
+    /// Returns the goal that results and experiments count by itself. They report purchases anyway.
+    pub fn counted_goal(&self) -> Option<DeclaredGoal<'_>> {
+        self.declared_goal().filter(|goal| !self.is_purchase(goal.event_type))
+    }
+
     /// Parses [`Schema::goal`].
     pub fn declared_goal(&self) -> Option<DeclaredGoal<'_>> {
         let text = self.goal.as_deref()?;
@@ -172,6 +184,11 @@ impl CollectionState {
             Some(model) => model.event_roles(&self.schema),
             None => EventTypeRoles::new(&self.schema, &BTreeMap::new()),
         }
+    }
+
+    /// Returns true if the live version's job found recent purchases.
+    pub fn has_recent_purchases(&self) -> bool {
+        self.live_model().is_some_and(|model| model.recent_likes().keys().any(|name| self.schema.is_purchase(name)))
     }
 
     /// Names the goal at which lists aim while a version is live, or returns `None` if its job counted no likes.

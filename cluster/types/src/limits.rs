@@ -62,8 +62,8 @@ pub const MAX_PENDING_EVENTS: usize = 20;
 pub const MAX_BATCH_QUERIES: usize = 100;
 /// The most rows in a request for a page.
 pub const MAX_ROWS: usize = 10;
-/// The most event types that a request for items to buy again may name.
-pub const MAX_BUY_AGAIN_TYPES: usize = 16;
+/// The most event types that a request for a user's own items may name.
+pub const MAX_REQUEST_EVENT_TYPES: usize = 16;
 /// How far a request's `at` may be in the future: 366 days.
 pub const MAX_REQUEST_TIME_AHEAD_MS: i64 = 366 * 86_400_000;
 /// The maximum length of a collection's name.

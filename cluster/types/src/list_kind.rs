@@ -2,11 +2,14 @@
 
 use crate::error::{Error, Result};
 use crate::event;
+use crate::history_list::{HistoryList, HistorySubject};
 use crate::id::{ItemId, UserId};
-use crate::limits::{MAX_BASKET_SIZE, MAX_BUY_AGAIN_TYPES};
+use crate::limits::{MAX_BASKET_SIZE, MAX_DESCRIPTION_BYTES, MAX_REQUEST_EVENT_TYPES};
 use crate::query::{BasketEvent, PopularityScope, QuerySubject, RecommendRequest};
 use crate::rules::validate_list;
+use crate::upgrade::Feature;
 use crate::user_vector::{UserVector, validate_user_vector};
+use crate::value_list::ValuesRequest;
 use serde::de::value::{Error as NameError, StrDeserializer};
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
@@ -25,6 +28,13 @@ pub enum ListKind {
     Trending,
     /// No items, for the arm of an experiment that shows no row. Only a scenario can have this kind.
     None,
+    RecentlyViewed,
+    /// What a user has begun and not finished.
+    Continue,
+    /// The items that are similar to one which Docent chooses from the user's history.
+    BecauseYouViewed,
+    /// The items that were published last.
+    Latest,
 }
 
 impl ListKind {
@@ -38,7 +48,27 @@ impl ListKind {
             ListKind::Popular => "popular",
             ListKind::Trending => "trending",
             ListKind::None => "none",
+            ListKind::RecentlyViewed => "recently_viewed",
+            ListKind::Continue => "continue",
+            ListKind::BecauseYouViewed => "because_you_viewed",
+            ListKind::Latest => "latest",
         }
+    }
+
+    /// Returns the part of a user's history with which the list begins, if it is such a list.
+    pub fn history_list(self) -> Option<HistoryList> {
+        let lists = [HistoryList::RecentlyViewed, HistoryList::Continue, HistoryList::Liked];
+        lists.into_iter().find(|list| list.kind() == self)
+    }
+
+    /// Returns true if the list is about a user's own events.
+    pub fn needs_user(self) -> bool {
+        self == ListKind::BuyAgain || self.history_list().is_some()
+    }
+
+    /// Returns what a cluster must support before it serves this kind, or stores a scenario that has it.
+    pub fn required_feature(self) -> Option<Feature> {
+        (self == ListKind::Latest || self.history_list().is_some()).then_some(Feature::ContentLists)
     }
 }
 
@@ -101,6 +131,8 @@ pub struct SubjectFields {
     pub events: Option<Vec<BasketEvent>>,
     pub event_types: Option<Vec<String>>,
     pub category: Option<String>,
+    pub text: Option<String>,
+    pub values: Option<ValuesRequest>,
 }
 
 impl SubjectFields {
@@ -110,6 +142,8 @@ impl SubjectFields {
     /// `Invalid`, naming a field that the list needs and lacks, that belongs to another list, or that is too long.
     pub fn into_request(self) -> Result<RecommendRequest> {
         self.reject_fields_of_other_lists()?;
+        self.reject_second_subject()?;
+        self.values.iter().try_for_each(ValuesRequest::validate)?;
         let SubjectFields {
             list,
             has_scenario,
@@ -120,23 +154,32 @@ impl SubjectFields {
             events,
             event_types,
             category,
+            text,
+            values,
         } = self;
+        let has_related_value = values.as_ref().is_some_and(|values| values.related_to.is_some());
+        let request_for = |subject| RecommendRequest { values: values.clone(), ..RecommendRequest::new(subject) };
+        if let Some(text) = text {
+            return Ok(RecommendRequest { viewer: user_id, ..request_for(text_subject(text)?) });
+        }
         let subject = match list {
             ListKind::Recommendations => {
                 if let Some(vector) = &user_vector {
                     validate_user_vector("user_vector", vector)?;
                 }
                 let subject = match (user_id, item_ids, events) {
-                    (None, None, None) if user_vector.is_some() || has_scenario => {
+                    (None, None, None) if user_vector.is_some() || has_scenario || has_related_value => {
                         QuerySubject::Basket(Vec::new(), None)
                     }
                     (user_id, item_ids, events) => QuerySubject::from_request_fields(user_id, item_ids, events)?,
                 };
-                return Ok(RecommendRequest { user_vector, ..RecommendRequest::new(subject) });
+                return Ok(RecommendRequest { user_vector, ..request_for(subject) });
             }
-            ListKind::BuyAgain => {
-                let user_id = user_id.ok_or_else(|| Error::invalid("user_id", "the list buy_again needs a user_id"))?;
-                return QuerySubject::buy_again(user_id, event_types).map(RecommendRequest::new);
+            ListKind::BuyAgain | ListKind::RecentlyViewed | ListKind::Continue | ListKind::BecauseYouViewed => {
+                let Some(user_id) = user_id else {
+                    return Err(Error::invalid("user_id", format!("the list {} needs a user_id", list.name())));
+                };
+                return QuerySubject::for_own_items(list, user_id, event_types).map(request_for);
             }
             ListKind::BoughtTogether => bought_together_subject(item_ids.unwrap_or_else(|| Vec::from_iter(item_id)))?,
             ListKind::Similar => match item_ids.as_deref().unwrap_or(item_id.as_slice()) {
@@ -150,19 +193,39 @@ impl SubjectFields {
             },
             ListKind::Popular => QuerySubject::Popular(PopularityScope { category, is_trending: false }),
             ListKind::Trending => QuerySubject::Popular(PopularityScope { category, is_trending: true }),
+            ListKind::Latest => QuerySubject::Latest { category },
             ListKind::None => return Err(Error::invalid("list", "only a scenario can have the list none")),
         };
-        Ok(RecommendRequest { viewer: user_id, ..RecommendRequest::new(subject) })
+        Ok(RecommendRequest { viewer: user_id, ..request_for(subject) })
+    }
+
+    /// Rejects a text or a related value beside anything else that says what the list is about.
+    fn reject_second_subject(&self) -> Result<()> {
+        let has_items_or_vector = self.item_ids.is_some() || self.events.is_some() || self.user_vector.is_some();
+        if self.text.is_some() && has_items_or_vector {
+            return Err(Error::invalid("text", "send either text, or item_ids, events or user_vector"));
+        }
+        let has_related_value = self.values.as_ref().is_some_and(|values| values.related_to.is_some());
+        if has_related_value && (has_items_or_vector || self.text.is_some() || self.list != ListKind::default()) {
+            let message =
+                "related_to says what the list is about; leave out list, text, item_ids, events and user_vector";
+            return Err(Error::invalid("values.related_to", message));
+        }
+        Ok(())
     }
 
     fn reject_fields_of_other_lists(&self) -> Result<()> {
-        use ListKind::{BoughtTogether, BuyAgain, Popular, Recommendations, Similar, Trending};
-        let fields: [(&str, bool, &[ListKind]); 5] = [
+        use ListKind::{
+            BecauseYouViewed, BoughtTogether, BuyAgain, Continue, Latest, Popular, RecentlyViewed, Recommendations,
+            Similar, Trending,
+        };
+        let fields: [(&str, bool, &[ListKind]); 6] = [
             ("user_vector", self.user_vector.is_some(), &[Recommendations]),
             ("item_ids", self.item_ids.is_some(), &[Recommendations, BoughtTogether, Similar]),
             ("events", self.events.is_some(), &[Recommendations]),
-            ("event_types", self.event_types.is_some(), &[BuyAgain]),
-            ("category", self.category.is_some(), &[Popular, Trending]),
+            ("event_types", self.event_types.is_some(), &[BuyAgain, RecentlyViewed, Continue, BecauseYouViewed]),
+            ("category", self.category.is_some(), &[Popular, Trending, Latest]),
+            ("text", self.text.is_some(), &[Recommendations, Similar]),
         ];
         for (field, is_set, lists) in fields {
             if is_set && !lists.contains(&self.list) {
@@ -178,7 +241,9 @@ impl QuerySubject {
     /// Returns the kind of list, or `None` for onboarding, whose items are questions.
     pub fn kind(&self) -> Option<ListKind> {
         match self {
-            QuerySubject::User(_) | QuerySubject::Basket(..) => Some(ListKind::Recommendations),
+            QuerySubject::User(_) | QuerySubject::Basket(..) | QuerySubject::Text(_) => Some(ListKind::Recommendations),
+            QuerySubject::History(history) => Some(history.list.kind()),
+            QuerySubject::Latest { .. } => Some(ListKind::Latest),
             QuerySubject::BoughtTogether(_) => Some(ListKind::BoughtTogether),
             QuerySubject::BuyAgain(..) => Some(ListKind::BuyAgain),
             QuerySubject::Similar(_) => Some(ListKind::Similar),
@@ -188,19 +253,29 @@ impl QuerySubject {
         }
     }
 
-    /// Builds the subject for a user's earlier purchases, or for their events of `event_types` if those are given.
+    /// Builds the subject of a kind that [needs a user](ListKind::needs_user). `event_types` replace the kind's own.
     ///
     /// # Errors
     /// `Invalid` if `event_types` is empty, is too long or has an invalid name.
-    pub fn buy_again(user_id: UserId, event_types: Option<Vec<String>>) -> Result<QuerySubject> {
+    pub fn for_own_items(kind: ListKind, user_id: UserId, event_types: Option<Vec<String>>) -> Result<QuerySubject> {
         if event_types.as_ref().is_some_and(Vec::is_empty) {
-            return Err(Error::invalid("event_types", "event_types is empty; leave it out to get purchases"));
+            return Err(Error::invalid("event_types", "event_types is empty; leave it out to get the usual types"));
         }
-        validate_list("event_types", event_types.as_deref(), MAX_BUY_AGAIN_TYPES, |name, _| {
+        validate_list("event_types", event_types.as_deref(), MAX_REQUEST_EVENT_TYPES, |name, _| {
             event::validate_name("type", name)
         })?;
-        Ok(QuerySubject::BuyAgain(user_id, event_types))
+        Ok(match kind.history_list() {
+            Some(list) => QuerySubject::History(HistorySubject { user_id, list, event_types }),
+            None => QuerySubject::BuyAgain(user_id, event_types),
+        })
     }
+}
+
+fn text_subject(text: String) -> Result<QuerySubject> {
+    if !(1..=MAX_DESCRIPTION_BYTES).contains(&text.len()) {
+        return Err(Error::invalid("text", format!("text must have 1 to {MAX_DESCRIPTION_BYTES} bytes")));
+    }
+    Ok(QuerySubject::Text(text))
 }
 
 fn bought_together_subject(item_ids: Vec<ItemId>) -> Result<QuerySubject> {

@@ -3,6 +3,7 @@
 use crate::context::RequestContext;
 use crate::error::{Error, Result};
 use crate::experiment::ExperimentRef;
+use crate::history_list::HistorySubject;
 use crate::id::{ItemId, NodeId, UserId};
 use crate::item::Item;
 use crate::list_kind::{ListKind, UsedFallback};
@@ -10,6 +11,7 @@ use crate::reason::MainReason;
 use crate::rules::{BusinessRules, validate_list};
 use crate::shard::ShardId;
 use crate::user_vector::UserVector;
+use crate::value_list::{RecommendedValue, ValuesRequest};
 use crate::{event, limits};
 use serde::{Deserialize, Serialize};
 
@@ -17,12 +19,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecommendRequest {
     pub subject: QuerySubject,
+    /// If set, the list has the values that the subject's items have.
+    pub values: Option<ValuesRequest>,
     /// The user who sees a list whose subject is items or popularity. Their blocks, seen items and consent apply.
     pub viewer: Option<UserId>,
     /// The item on whose page the list is shown. Rules name it as `item`, and the list leaves it out.
     pub page_item_id: Option<ItemId>,
     /// The variants that the gateway has put in place of the ids of products. The caller has not chosen them.
     pub product_stand_ins: Vec<ItemId>,
+    /// The [source items](RecommendResponse::source_item) of the page's earlier rows, so that this row gets another.
+    pub used_source_ids: Vec<ItemId>,
     /// Events of the user that may not be stored yet, such as the view of this page. They count in this list only.
     pub pending_events: Vec<BasketEvent>,
     /// Takes the place of the user's vector in a version with imported vectors.
@@ -62,9 +68,11 @@ impl RecommendRequest {
     pub fn new(subject: QuerySubject) -> RecommendRequest {
         RecommendRequest {
             subject,
+            values: None,
             viewer: None,
             page_item_id: None,
             product_stand_ins: Vec::new(),
+            used_source_ids: Vec::new(),
             pending_events: Vec::new(),
             user_vector: None,
             at_ms: None,
@@ -109,6 +117,7 @@ impl RecommendRequest {
     pub fn user_id(&self) -> Option<&UserId> {
         match &self.subject {
             QuerySubject::User(user_id) | QuerySubject::BuyAgain(user_id, _) => Some(user_id),
+            QuerySubject::History(history) => Some(&history.user_id),
             QuerySubject::Basket(_, user_id) | QuerySubject::Onboarding(user_id) => user_id.as_ref(),
             _ => self.viewer.as_ref(),
         }
@@ -122,6 +131,9 @@ impl RecommendRequest {
             QuerySubject::Basket(events, _) => events.iter_mut().map(|event| &mut event.item_id).collect(),
             QuerySubject::User(_)
             | QuerySubject::BuyAgain(..)
+            | QuerySubject::History(_)
+            | QuerySubject::Text(_)
+            | QuerySubject::Latest { .. }
             | QuerySubject::Popular(_)
             | QuerySubject::Onboarding(_) => Vec::new(),
         };
@@ -136,6 +148,7 @@ impl RecommendRequest {
     pub fn user_id_mut(&mut self) -> Option<&mut UserId> {
         match &mut self.subject {
             QuerySubject::User(user_id) | QuerySubject::BuyAgain(user_id, _) => Some(user_id),
+            QuerySubject::History(history) => Some(&mut history.user_id),
             QuerySubject::Basket(_, user_id) | QuerySubject::Onboarding(user_id) => user_id.as_mut(),
             _ => self.viewer.as_mut(),
         }
@@ -168,6 +181,12 @@ pub enum QuerySubject {
     BoughtTogether(Vec<ItemId>),
     /// The items that a user has bought. If event types are given, they count as purchases instead of the schema's.
     BuyAgain(UserId, Option<Vec<String>>),
+    /// A user's recent items, or those that are similar to one of them.
+    History(HistorySubject),
+    /// The items that match a text. The taste of the request's viewer re-orders the best matches.
+    Text(String),
+    /// The items that were published last.
+    Latest { category: Option<String> },
     /// Similarity to an item. The taste of the request's viewer re-orders the most similar items.
     Similar(ItemId),
     /// The most popular or the trending items.
@@ -202,7 +221,7 @@ impl QuerySubject {
 }
 
 /// An entry of a basket or an anonymous session.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BasketEvent {
     pub item_id: ItemId,
     /// The type, which the schema interprets. `None` is a like of weight 1 that hides the item.
@@ -295,7 +314,7 @@ pub enum ItemSource {
     Similar,
     /// The item is bought in the same orders as the items that the request names.
     BoughtTogether,
-    /// The user has bought the item, and it is ranked by the number and recency of those purchases.
+    /// The item is ranked by the user's own events on it.
     History,
     /// A pin placed the item in its position.
     Pinned,
@@ -303,7 +322,7 @@ pub enum ItemSource {
     Explored,
     /// The item's click rate is still uncertain, and it is shown to learn that rate.
     Trial,
-    /// The item is ranked by its entry of `candidate_scores`, without a score from the model or from popularity.
+    /// The item matches the request's text, or is ranked by its entry of `candidate_scores` alone.
     Search,
 }
 
@@ -350,6 +369,8 @@ pub struct RecommendedItem {
     /// The probability that exploration chose this item for this position, given the items above it. It is `None`
     /// without exploration.
     pub probability: Option<f32>,
+    /// In a list of the user's own items: the share of the item that they have reached, if an event has said so.
+    pub progress: Option<f32>,
 }
 
 /// A reason why a response is incomplete or stale.
@@ -402,6 +423,10 @@ pub struct RecommendResponse {
     pub recommendation_id: String,
     /// The recommended items, best first.
     pub items: Vec<RecommendedItem>,
+    /// The values, best first, if the request asked for them. `items` then has the items of their rows.
+    pub values: Vec<RecommendedValue>,
+    /// For `because_you_viewed`: the item of the user's history to which the others are similar.
+    pub source_item: Option<Box<RecommendedItem>>,
     pub model: ModelRef,
     pub coverage: Coverage,
     /// The session token to send with the next request.
@@ -430,6 +455,13 @@ pub struct RecommendResponse {
     pub is_for_consenting_user: bool,
     /// True if the page should replace its visitor's id.
     pub renew_visitor: bool,
+}
+
+impl RecommendResponse {
+    /// Returns every item whose metadata the client receives.
+    pub fn all_items_mut(&mut self) -> impl Iterator<Item = &mut RecommendedItem> {
+        self.items.iter_mut().chain(self.source_item.as_deref_mut())
+    }
 }
 
 /// Explains why one item is or is not in a user's list.

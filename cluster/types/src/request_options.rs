@@ -24,7 +24,7 @@ use std::fmt;
 /// [`OptionScope`]. Only code that needs a struct field for each option calls this macro. All other code loops over
 /// [`REQUEST_OPTIONS`].
 ///
-/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince36::<22>"`.
+/// Scenarios store options, so a new row ends with its field number: `stored: "crate::codec::FieldSince36::<23>"`.
 #[macro_export]
 macro_rules! with_request_options {
     ($generate:ident $(, $($arguments:tt)+)?) => {
@@ -84,6 +84,9 @@ macro_rules! with_request_options {
                 personalization: f64 {
                     allowed: Number { min: 0.0, max: 1.0 }, scope: UserLists, stored: "crate::codec::FieldSince34::<17>"
                 }
+
+                /// Finds similar items by their content alone, whoever has liked them. Default: false.
+                content_only: bool { allowed: Switch, scope: AllLists, stored: "crate::codec::FieldSince36::<22>" }
             ]
             $($($arguments)+)?
         }

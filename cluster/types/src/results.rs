@@ -16,8 +16,20 @@ pub const MAX_RESULT_ROWS: u32 = 20_000;
 pub const REVENUE_SCALE: f64 = 1_000.0;
 
 /// Every value of [`QuerySubject::result_name`].
-const LIST_NAMES: [&str; 7] =
-    ["recommendations", "bought_together", "buy_again", "similar", "popular", "trending", "onboarding"];
+const LIST_NAMES: [&str; 12] = [
+    "recommendations",
+    "bought_together",
+    "buy_again",
+    "similar",
+    "popular",
+    "trending",
+    "onboarding",
+    "recently_viewed",
+    "continue",
+    "because_you_viewed",
+    "latest",
+    "text",
+];
 
 /// Returns the day of a time, in days of UTC since 1970.
 pub fn day_of(timestamp_ms: i64) -> u32 {
@@ -32,7 +44,10 @@ pub fn day_start_ms(day: u32) -> i64 {
 impl QuerySubject {
     /// Returns the kind of list under which the results count this subject. Stored ids depend on these names.
     pub fn result_name(&self) -> &'static str {
-        self.kind().map_or("onboarding", ListKind::name)
+        match self {
+            QuerySubject::Text(_) => "text",
+            _ => self.kind().map_or("onboarding", ListKind::name),
+        }
     }
 }
 
@@ -66,7 +81,7 @@ impl ListOrigin {
 pub struct OriginId(pub u32);
 
 impl OriginId {
-    /// All purchases, whether or not they are credited to a list.
+    /// All purchases and events of the goal, whether or not they are credited to a list.
     pub const SHOP: OriginId = OriginId(0);
     /// All lists together. It is not the sum of the origins, because one order can be credited to several.
     pub const ALL_LISTS: OriginId = OriginId(1);
@@ -112,6 +127,9 @@ pub struct ResultCounts {
     pub purchases: i64,
     /// In units of 1 / [`REVENUE_SCALE`].
     pub revenue: i64,
+    /// The events of the schema's goal, or their values, in the same units.
+    #[serde(with = "FieldSince36::<7>")]
+    pub goal: i64,
 }
 
 impl ResultCounts {
@@ -123,6 +141,7 @@ impl ResultCounts {
         self.orders = self.orders.wrapping_add(other.orders);
         self.purchases = self.purchases.wrapping_add(other.purchases);
         self.revenue = self.revenue.wrapping_add(other.revenue);
+        self.goal = self.goal.wrapping_add(other.goal);
     }
 
     /// Returns the change that undoes these counts.
@@ -135,6 +154,7 @@ impl ResultCounts {
             orders: self.orders.wrapping_neg(),
             purchases: self.purchases.wrapping_neg(),
             revenue: self.revenue.wrapping_neg(),
+            goal: self.goal.wrapping_neg(),
         }
     }
 
@@ -144,8 +164,8 @@ impl ResultCounts {
     }
 
     /// Returns the key that sorts the most successful row first.
-    pub fn rank(self) -> Reverse<[i64; 5]> {
-        Reverse([self.revenue, self.purchases, self.clicks, self.impressions, self.lists])
+    pub fn rank(self) -> Reverse<[i64; 6]> {
+        Reverse([self.revenue, self.purchases, self.goal, self.clicks, self.impressions, self.lists])
     }
 }
 

@@ -379,6 +379,8 @@ pub(crate) fn start_experiment(model: ArmModel) -> CoordinatorCommand {
         metric: Default::default(),
         guardrail: None,
         attribution: AttributionRules {
+            goal_type: None,
+            is_goal_value: false,
             window_hours: 1,
             purchase_types: Vec::new(),
             refund_types: Vec::new(),

@@ -9,6 +9,7 @@ use crate::activity::UserActivity;
 use crate::attribution::AttributionWindow;
 use crate::meaning::{ClassifiedEvent, OrderTypes};
 use crate::orders::OrderEvent;
+use crate::sales::goals::{GoalAmount, ReachedGoal, reached_goals};
 use crate::sales::{SalesEvent, UserSales};
 use docent_placement::ExperimentHasher;
 use docent_placement::hash::fingerprint;
@@ -59,6 +60,9 @@ impl EventsByTrust {
             if event.as_purchase().is_some_and(|purchase| purchase.value > Some(0.0)) {
                 sample.first_revenue_ms = sample.first_revenue_ms.min(event.timestamp_ms);
             }
+            if event.goal.is_some() {
+                sample.first_goal_ms = sample.first_goal_ms.into_iter().chain([event.timestamp_ms]).min();
+            }
         }
         let trusted = [self.trusted.as_slice(), self.untrusted.as_slice()].concat();
         let with_browsers = EventsByTrust { trusted, ..EventsByTrust::default() };
@@ -88,9 +92,16 @@ impl EventsByTrust {
         for &click in &user.clicks {
             totals[units.of_click(&events[click])].clicks += 1.0;
         }
+        let goals = reached_goals(&events);
         if !untrusted.is_empty() {
             events.extend(untrusted.into_iter().filter(|event| event.order_event.is_none()));
             user = UserSales::new(&events, window);
+        }
+        for ReachedGoal { index, amount } in goals {
+            let unit = units.of_outcome(index, user.credited_clicks[index], &events);
+            if events[index].timestamp_ms >= units.0[unit].enrolled_ms {
+                totals[unit].goal += amount;
+            }
         }
         for sale in user.sales {
             let counted = context.schema.convert(sale.paid());
@@ -100,7 +111,7 @@ impl EventsByTrust {
                 totals[unit].revenue += counted.amount;
                 counts.currencies.add_attributed(units.0[unit].arm, sale.paid(), counted.currency);
             }
-            let unit = units.of_sale(&sale, &events);
+            let unit = units.of_outcome(sale.index, sale.click, &events);
             if sale.purchase.timestamp_ms >= units.0[unit].enrolled_ms {
                 totals[unit].total_revenue += counted.amount;
                 counts.currencies.add_to_total(units.0[unit].arm, sale.paid(), counted.currency);
@@ -108,6 +119,9 @@ impl EventsByTrust {
         }
         for (enrollment, totals) in units.0.iter().zip(totals) {
             counts.add_user(enrollment.arm, totals, enrollment.earlier_outcome);
+        }
+        if context.request.attribution.goal().is_none() {
+            counts.drop_goal();
         }
     }
 }
@@ -131,6 +145,7 @@ pub fn earlier_outcome(
                 product,
                 list,
                 order_event,
+                goal: None,
             });
         }
     }
@@ -229,8 +244,8 @@ pub fn sample_traffic(
     Ok(sample)
 }
 
-/// Reads a user's purchases and refunds, and their positive events on the lists that `hasher` has marked, or
-/// without one on all lists.
+/// Reads a user's purchases, refunds and events of the goal, and their positive events on the lists that `hasher` has
+/// marked, or without one on all lists.
 fn read_sales_events(
     shard: &UserShard,
     view: &dyn StateView,
@@ -253,7 +268,8 @@ fn read_sales_events(
             let event = ClassifiedEvent::new(record, schema, order_types);
             let list = event.clicked_list().filter(|_| is_marked);
             let order_event = OrderEvent::new(&event, &early_refunds);
-            if list.is_none() && order_event.is_none() {
+            let goal = GoalAmount::of(&event, request.attribution.goal());
+            if list.is_none() && order_event.is_none() && goal.is_none() {
                 return Ok(());
             }
             let product = fingerprint(product_id(check_stored_id(ItemId::new(record.item_id))?).as_str());
@@ -265,6 +281,7 @@ fn read_sales_events(
                 product,
                 list,
                 order_event,
+                goal,
             });
             Ok(())
         })

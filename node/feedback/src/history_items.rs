@@ -1,4 +1,6 @@
-//! Reads the items of a user's history that filters name.
+//! Reads the items of a user's history that filters name. [`recent`] has those with which lists begin.
+
+pub mod recent;
 
 use crate::activity::UserActivity;
 use crate::history::EventInterpretation;

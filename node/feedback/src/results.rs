@@ -15,6 +15,7 @@ pub use table::{ResultTable, add_stored_results};
 use crate::activity::{ActivityEvent, UserActivity};
 use crate::attribution::AttributionWindow;
 use crate::meaning::OrderTypes;
+use crate::sales::goals::{ReachedGoal, reached_goals};
 use crate::sales::{SalesEvent, UserSales};
 use crate::unchosen::OrderIdentity;
 use docent_placement::hash::fingerprint;
@@ -310,6 +311,7 @@ impl ResultCounter<'_> {
                     product,
                     list: role.list,
                     order_event: role.order_event,
+                    goal: None,
                 };
                 user.events.push(DependentEvent { sequence, event, item_id, origin: role.origin, is_selected });
             }
@@ -331,15 +333,23 @@ impl ResultCounter<'_> {
     }
 }
 
-/// Counts the clicks and the sales among the events of one user.
+/// Counts the clicks, the sales and the goal among the events of one user.
 fn count_sales(events: &[DependentEvent]) -> ResultTable {
     let sales_events = Vec::from_iter(events.iter().map(|dependent| dependent.event));
-    let UserSales { clicks, sales } = UserSales::new(&sales_events, AttributionWindow::DEFAULT);
+    let UserSales { clicks, sales, credited_clicks } = UserSales::new(&sales_events, AttributionWindow::DEFAULT);
 
     let mut table = ResultTable::default();
     for click in clicks {
         for key in click_keys(&events[click], events[click].event.timestamp_ms) {
             table.add(key, ResultCounts { clicks: 1, ..ResultCounts::default() });
+        }
+    }
+    for ReachedGoal { index, amount } in reached_goals(&sales_events) {
+        let timestamp_ms = sales_events[index].timestamp_ms;
+        let counts = ResultCounts { goal: (amount * REVENUE_SCALE).round() as i64, ..ResultCounts::default() };
+        let credited = credited_clicks[index].into_iter().flat_map(|click| click_keys(&events[click], timestamp_ms));
+        for key in credited.chain([total_key(timestamp_ms, OriginId::SHOP)]) {
+            table.add(key, counts);
         }
     }
     let mut counted_orders = BTreeSet::new();

@@ -1,11 +1,14 @@
 //! Turns one user's events into their clicks, sales and revenue, for experiments and for the results.
 
+pub(crate) mod goals;
+
 use crate::attribution::{AttributableEvent, AttributionWindow, attribute_spans};
 use crate::meaning::OrderRole;
 use crate::orders::{OrderEvent, UserOrders};
 use docent_types::currency::Money;
+use goals::GoalAmount;
 
-/// A click, a purchase or a refund.
+/// A click, a purchase, a refund or an event of the goal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SalesEvent {
     pub(crate) timestamp_ms: i64,
@@ -15,8 +18,9 @@ pub(crate) struct SalesEvent {
     pub(crate) product: u64,
     /// See [`AttributableEvent::list`].
     pub(crate) list: Option<u64>,
-    /// `None` for a click.
+    /// `None` for a click and for an event of the goal.
     pub(crate) order_event: Option<OrderEvent>,
+    pub(crate) goal: Option<GoalAmount>,
 }
 
 impl SalesEvent {
@@ -50,6 +54,8 @@ pub(crate) struct UserSales {
     pub(crate) clicks: Vec<usize>,
     /// All sales, whether or not they are credited.
     pub(crate) sales: Vec<NetSale>,
+    /// For each event, the index of the click to which it is credited.
+    pub(crate) credited_clicks: Vec<Option<usize>>,
 }
 
 impl UserSales {
@@ -67,10 +73,9 @@ impl UserSales {
             }
         }
 
-        let mut user = UserSales::default();
-        let mut credited_clicks = vec![None; events.len()];
+        let mut user = UserSales { credited_clicks: vec![None; events.len()], ..UserSales::default() };
         for credit in attribute_spans(attributable, window, &|index| Some(events[index].order_event?.span_ms.0)) {
-            credited_clicks[credit.event] = Some(credit.click);
+            user.credited_clicks[credit.event] = Some(credit.click);
             if credit.is_first_click {
                 user.clicks.push(credit.event);
             }
@@ -80,7 +85,7 @@ impl UserSales {
             if let Some(purchase) = event.as_purchase()
                 && let Some(revenue) = refunds.net_value(index, purchase.amount().unwrap_or(0.0))
             {
-                user.sales.push(NetSale { index, purchase, revenue, click: credited_clicks[index] });
+                user.sales.push(NetSale { index, purchase, revenue, click: user.credited_clicks[index] });
             }
         }
         user
@@ -127,9 +132,10 @@ mod tests {
                 product: fingerprint(record.item_id.split('/').next().unwrap()),
                 list: event.clicked_list(),
                 order_event: OrderEvent::new(&event, &Default::default()),
+                goal: None,
             });
         }
-        let UserSales { clicks, mut sales } = UserSales::new(&events, AttributionWindow { length_ms: 10 });
+        let UserSales { clicks, mut sales, .. } = UserSales::new(&events, AttributionWindow { length_ms: 10 });
         sales.retain(|sale| sale.click.is_some());
         [clicks.len() as f64, sales.len() as f64, sales.iter().map(|sale| sale.revenue).sum()]
     }

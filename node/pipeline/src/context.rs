@@ -15,13 +15,15 @@ use docent_rules::rules::CompiledRules;
 use docent_runtime::Deadline;
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::experiment::ExperimentState;
+use docent_types::history_list::HistoryList;
 use docent_types::item::Item;
 use docent_types::limits::{MAX_REQUEST_TIME_AHEAD_MS, MAX_RESPONSE_ITEMS};
-use docent_types::list_kind::FallbackReason;
+use docent_types::list_kind::{FallbackReason, ListKind};
 use docent_types::product::product_id;
 use docent_types::query::{EventSignal, QuerySubject, RecommendRequest};
 use docent_types::rules::{BusinessRules, Scenario};
 use docent_types::schema::Schema;
+use docent_types::upgrade::Feature;
 use docent_types::user_vector::UserVector;
 use docent_types::{Error, ErrorKind, Result};
 use std::borrow::Cow;
@@ -38,6 +40,8 @@ const SPARE_REASONS: u32 = 3;
 pub enum ResponseDetail {
     /// Ids and scores, for exports. Experiments, fatigue and the recommendation store do not apply.
     IdsOnly,
+    /// Like `IdsOnly`, with item metadata and a recommendation id whose clicks count in the results.
+    DetailedExport,
     /// Ids, scores and item metadata.
     Full,
 }
@@ -124,6 +128,11 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         Ok(QueryContext { request: Cow::Owned(request), ..context })
     }
 
+    /// Returns the context of the same request for a page of another size.
+    pub(crate) fn with_page_size(&self, page_size: u32) -> Result<QueryContext<'a, B>> {
+        Ok(QueryContext { page_size, ..self.with_request(RecommendRequest::clone(&self.request))? })
+    }
+
     fn rebuild(
         &self,
         assignment: Option<ArmAssignment<'a>>,
@@ -165,6 +174,7 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         // Only a preview may choose the date, or a page could see a promotion before it begins.
         rules.retain_rules_at(if is_preview { request.at_ms.unwrap_or(now_ms) } else { now_ms });
         request.validate_pending_events()?;
+        check_values_request(request)?;
         if let Some(scores) = &request.candidate_scores {
             // The score at which two items change places gives the ratio of their factors, and so of private values.
             if rules.formula.is_some() && backend.is_browser() {
@@ -212,7 +222,12 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         }
 
         let fallback_reason = fallback_reason.or(cursor.fallback_reason);
-        let (served_request, list) = apply_scenario_list(backend, request, detail, fallback_reason, &mut rules);
+        let (served_request, mut list) = apply_scenario_list(backend, request, detail, fallback_reason, &mut rules);
+        // The rows of values are filled one by one, and an empty one is no reason for another kind of list.
+        list.can_fall_back &= request.values.is_none();
+        if let Some(feature) = required_feature(&served_request) {
+            metadata.require_format(feature.format(), "this kind of list")?;
+        }
         cursor.fallback_reason = list.used_fallback.map(|used| used.reason);
 
         let is_onboarding = matches!(request.subject, QuerySubject::Onboarding(_));
@@ -291,9 +306,10 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         signals.map(|signal| signal.to_event_signal(self.schema())).collect()
     }
 
-    /// Returns the number of items that the page should have.
+    /// Returns the number of items that the response may have.
     pub fn page_size(&self) -> u32 {
-        self.page_size
+        let in_rows = self.request.values.as_ref().map_or(0, |values| values.max_item_count(self.page_size));
+        self.page_size.max(in_rows)
     }
 
     /// Returns the time that the request or its cursor states, in milliseconds since 1970. Only scores, the
@@ -313,9 +329,9 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
         self.scenario.map(|(_, revision)| revision)
     }
 
-    /// Returns true if candidates must be hydrated. An export needs their metadata only to enforce caps.
+    /// Returns true if candidates must be hydrated. A plain export needs their metadata only to enforce caps.
     pub(crate) fn needs_metadata(&self) -> bool {
-        self.detail == ResponseDetail::Full || self.rules.may_have_caps()
+        self.detail != ResponseDetail::IdsOnly || self.rules.may_have_caps()
     }
 
     /// Returns a deadline for one step that allows it `percent` of the remaining time. The rest is kept for later
@@ -361,6 +377,11 @@ impl<'a, B: PipelineBackend> QueryContext<'a, B> {
 
     pub(crate) fn is_onboarding(&self) -> bool {
         matches!(self.request.subject, QuerySubject::Onboarding(_))
+    }
+
+    /// Returns true if the list has the user's own items in the order of their events.
+    pub(crate) fn lists_own_history(&self) -> bool {
+        matches!(&self.request.subject, QuerySubject::History(history) if history.list != HistoryList::Liked)
     }
 
     pub(crate) fn rerank_options(&self) -> RerankOptions<'_> {
@@ -419,7 +440,7 @@ fn apply_scenario_list<'a>(
     if rules.options.list.is_none() && rules.options.fallback.is_none() {
         return (Cow::Borrowed(sent), ListChoice::default());
     }
-    if detail == ResponseDetail::IdsOnly || sent.subject.kind().is_none() || sent.candidate_scores.is_some() {
+    if detail != ResponseDetail::Full || sent.subject.kind().is_none() || sent.candidate_scores.is_some() {
         let warning = "the scenario's list and fallback have no effect on exports, onboarding and candidate_scores";
         rules.warnings.push(warning.to_owned());
         return (Cow::Borrowed(sent), ListChoice::default());
@@ -438,6 +459,21 @@ fn apply_scenario_list<'a>(
         rules.warnings.push(format!("the scenario's list has no reasons: {}", error.message));
     }
     (Cow::Owned(request), choice)
+}
+
+/// Returns what all shards must support for a request.
+fn required_feature(request: &RecommendRequest) -> Option<Feature> {
+    if request.values.is_some() || matches!(request.subject, QuerySubject::Text(_)) {
+        return Some(Feature::ContentLists);
+    }
+    request.subject.kind().and_then(ListKind::required_feature)
+}
+
+fn check_values_request(request: &RecommendRequest) -> Result<()> {
+    if request.values.is_some() && request.cursor.is_some() {
+        return Err(Error::invalid("cursor", "a list of values has one page; raise n to get more"));
+    }
+    Ok(())
 }
 
 fn validate_candidate_scores(request: &RecommendRequest, scores: &[f64]) -> Result<()> {

@@ -212,8 +212,16 @@ fn find_exclusion(
                 ExplainVerdict::Excluded,
                 "the user has not bought it, or has rejected it since",
             ),
+            QuerySubject::History(_) => {
+                Finding::new(ExplainVerdict::Excluded, "it is not among the user's recent items of this kind")
+            }
+            QuerySubject::Latest { .. } => Finding::new(ExplainVerdict::Excluded, "it is in another category"),
             _ => Finding::new(ExplainVerdict::Excluded, "the user has not reached this part of its series"),
         }
+    } else if matches!(&request.subject, QuerySubject::Similar(viewed_id) if viewed_id == item_id)
+        || query.source_item.as_ref().is_some_and(|source| source.item_id == *item_id)
+    {
+        Finding::new(ExplainVerdict::Excluded, "it is the item that the list is about")
     } else if context.cursor.delivered().any(|delivered| delivered == item_fingerprint) {
         Finding::new(ExplainVerdict::Excluded, "it was on an earlier page")
     } else if query.excluded.contains(item_id) {
@@ -316,11 +324,12 @@ fn explain_recommended_item(query: &PreparedQuery, scored: RecommendedItem, posi
         ItemSource::Pinned => "by a pin",
         ItemSource::Explored => "by exploration",
         ItemSource::Trial => "as a trial, because its click rate is still uncertain",
+        ItemSource::Search if query.personal_search.is_none() => "by how well it matches the text",
         ItemSource::Search => "by its search score",
         ItemSource::Model if query.personal_search.is_some() => "by its search score and the model's score",
         ItemSource::Popular if query.personal_search.is_some() => "by its search score and its popularity",
         ItemSource::Popular => "by its popularity",
-        ItemSource::History => "by the user's earlier purchases",
+        ItemSource::History => "by the user's own events on it",
         ItemSource::Model | ItemSource::Similar | ItemSource::BoughtTogether => "by the model's score",
     };
     let mut message = format!("it is in position {position}, {cause}");

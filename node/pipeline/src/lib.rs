@@ -13,6 +13,7 @@
 //! | re-rank | `rerank.rs` | the candidate for each position, as chosen by the [`rerankers`] |
 //! | hydrate | `hydrate.rs` | item metadata |
 //! | fall back | `fallback.rs` | for an empty list, the context with which the stages above run once more |
+//! | rank values | `values.rs` | for a list of values, the best ones; the stages above then fill each one's row |
 //! | explain | `explain.rs` | the history items that contributed most to each score |
 //! | record | `record.rs` | an entry in the queue of the recommendation store |
 //! | respond | `respond.rs` | the response with its cursor, session token, coverage and warnings |

@@ -68,7 +68,7 @@ pub(crate) fn choose_list(
         Some(subject) => request.subject = subject,
         None => {
             if kind != ListKind::None {
-                let needed = if kind == ListKind::BuyAgain { "user_id or session_id" } else { "item_id or item_ids" };
+                let needed = if kind.needs_user() { "user_id or session_id" } else { "item_id or item_ids" };
                 warnings.push(format!("the list is empty, because {} needs {needed}", kind.name()));
             }
             choice.is_empty = true;
@@ -83,10 +83,12 @@ pub(crate) fn choose_list(
     (request, choice)
 }
 
-/// Returns the category to which a request limits popular or trending items.
+/// Returns the category to which a request limits popular, trending or the latest items.
 pub(crate) fn requested_category(request: &RecommendRequest) -> Option<&str> {
     match &request.subject {
-        QuerySubject::Popular(scope) => scope.category.as_deref(),
+        QuerySubject::Popular(PopularityScope { category, .. }) | QuerySubject::Latest { category } => {
+            category.as_deref()
+        }
         _ => None,
     }
 }
@@ -116,6 +118,9 @@ impl<'a> PageInputs<'a> {
             }
             QuerySubject::User(_)
             | QuerySubject::BuyAgain(..)
+            | QuerySubject::History(_)
+            | QuerySubject::Text(_)
+            | QuerySubject::Latest { .. }
             | QuerySubject::Popular(_)
             | QuerySubject::Onboarding(_) => {}
         }
@@ -136,13 +141,20 @@ impl<'a> PageInputs<'a> {
         item_ids
     }
 
+    /// Returns true if the request has a text, and the kind of list can be about one.
+    fn takes_text(&self, kind: ListKind) -> bool {
+        matches!(self.sent.subject, QuerySubject::Text(_))
+            && matches!(kind, ListKind::Recommendations | ListKind::Similar)
+    }
+
     /// Returns what a kind of list needs and the request lacks.
     fn missing_input(&self, kind: ListKind) -> Option<FallbackReason> {
         let has_item = self.viewed_item_id().is_some();
         let has_user = self.sent.user_id().is_some();
         match kind {
+            _ if self.takes_text(kind) => None,
             ListKind::Similar | ListKind::BoughtTogether if !has_item => Some(FallbackReason::MissingItem),
-            ListKind::BuyAgain if !has_user => Some(FallbackReason::MissingUser),
+            _ if kind.needs_user() && !has_user => Some(FallbackReason::MissingUser),
             ListKind::Recommendations if !has_user && !has_item && self.sent.user_vector.is_none() => {
                 Some(FallbackReason::MissingUser)
             }
@@ -153,13 +165,19 @@ impl<'a> PageInputs<'a> {
     /// Returns the subject of a kind of list, or `None` if it can have no items.
     fn subject(&self, kind: ListKind, is_fallback: bool) -> Option<QuerySubject> {
         match kind {
+            _ if self.takes_text(kind) && !is_fallback => Some(self.sent.subject.clone()),
             ListKind::Recommendations => Some(self.personal_subject(is_fallback)),
             ListKind::Similar => self.viewed_item_id().cloned().map(QuerySubject::Similar),
             ListKind::BoughtTogether => {
                 self.viewed_item_id().map(|_| QuerySubject::BoughtTogether(self.all_item_ids()))
             }
-            ListKind::BuyAgain if self.sent.subject.kind() == Some(kind) => Some(self.sent.subject.clone()),
-            ListKind::BuyAgain => self.sent.user_id().map(|user_id| QuerySubject::BuyAgain(user_id.clone(), None)),
+            _ if kind.needs_user() && self.sent.subject.kind() == Some(kind) => Some(self.sent.subject.clone()),
+            ListKind::BuyAgain | ListKind::RecentlyViewed | ListKind::Continue | ListKind::BecauseYouViewed => {
+                QuerySubject::for_own_items(kind, self.sent.user_id()?.clone(), None).ok()
+            }
+            ListKind::Latest => {
+                Some(QuerySubject::Latest { category: requested_category(self.sent).map(str::to_owned) })
+            }
             ListKind::Popular | ListKind::Trending => Some(QuerySubject::Popular(PopularityScope {
                 category: requested_category(self.sent).map(str::to_owned),
                 is_trending: kind == ListKind::Trending,

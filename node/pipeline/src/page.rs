@@ -6,6 +6,7 @@ use docent_rules::page::PageBuilder;
 use docent_runtime::Deadline;
 use docent_types::ItemId;
 use docent_types::query::RecommendedItem;
+use docent_types::value_list::RecommendedValue;
 
 /// What the fetch rounds of one page share.
 pub(crate) struct PageFetchState {
@@ -37,8 +38,11 @@ pub(crate) struct FilledPage {
 }
 
 /// The items of a response.
+#[derive(Default)]
 pub(crate) struct FinishedPage {
     pub(crate) items: Vec<RecommendedItem>,
+    /// Empty unless the request asks for values.
+    pub(crate) values: Vec<RecommendedValue>,
     /// The cursor of the next page, or `None` at the end of the list.
     pub(crate) next_cursor: Option<PageCursor>,
 }

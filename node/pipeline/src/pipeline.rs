@@ -9,12 +9,14 @@ use crate::stages::load_user::LoadedUser;
 use crate::stages::trials::TrialPlan;
 use crate::stages::{
     assign, business_rules, explain, fallback, hydrate, load_user, public_basket, record, rerank, reserves, respond,
-    retrieve,
+    retrieve, values,
 };
 use docent_rules::filter::ItemFilter;
 use docent_rules::page::{FillProgress, PageBuilder};
 use docent_runtime::traces::InSpan;
+use docent_types::limits::MAX_ROWS;
 use docent_types::query::RecommendResponse;
+use docent_types::value_list::ValuesRequest;
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::collections::BTreeMap;
 
@@ -35,6 +37,9 @@ pub async fn recommend(context: &QueryContext<'_, impl PipelineBackend>) -> Resu
     let context = corrected.as_deref().unwrap_or(context);
     assign::enroll(context, &user.context, &mut report).in_span("enroll").await;
 
+    if let Some(wanted) = &context.request.values {
+        return Box::pin(recommend_values(context, user, wanted, report)).await;
+    }
     let mut list = compute_list(context, user, &mut report).await?;
     let fallback_context = fallback::context_if_needed(context, &list.query, &list.filled, &mut report)?;
     let context = fallback_context.as_deref().unwrap_or(context);
@@ -45,18 +50,67 @@ pub async fn recommend(context: &QueryContext<'_, impl PipelineBackend>) -> Resu
     }
     let ComputedList { public_context, query, filled } = list;
     let context = public_context.as_deref().unwrap_or(context);
-    let mut page = filled.finish(context)?;
+    let page = filled.finish(context)?;
+    Ok(explain_and_respond(context, &query, page, report).await)
+}
 
+/// Ranks the values that a request asks for, and fills a row for each of the first. No item is in two rows.
+async fn recommend_values<B: PipelineBackend>(
+    context: &QueryContext<'_, B>,
+    user: LoadedUser,
+    wanted: &ValuesRequest,
+    mut report: QueryReport,
+) -> Result<RecommendResponse> {
+    let operand = values::resolve_field(context, wanted)?;
+    let mut related_context = None;
+    if let Some(value) = &wanted.related_to {
+        let request = values::request_for_related(context, &operand, value, &mut report).await;
+        related_context = Some(context.with_request(request)?);
+    }
+    let context = related_context.as_ref().unwrap_or(context);
+    let public_context = public_context(context, &mut report).await?;
+    let context = public_context.as_deref().unwrap_or(context);
+    let mut query = build_query::build_query(context, user, &mut report).in_span("build_query").await?;
+    report.record_stage_time(context, "history");
+    // The click model learns from positions in one list, which several rows do not have.
+    query.click_search = None;
+
+    let ranked = values::rank_values(context, &query, wanted, &operand, &mut report).await?;
+    let mut page = FinishedPage { values: ranked, ..FinishedPage::default() };
+    if wanted.items_per_value > 0 {
+        let row_context = context.with_page_size(wanted.items_per_value)?;
+        for entry in page.values.iter_mut().take(MAX_ROWS) {
+            let mut row_query = query.clone();
+            row_query.subject_filter = query.subject_filter.clone() & values::has_value(&operand, &entry.value);
+            row_query.excluded.add(context.backend, item_ids(&page.items).cloned())?;
+            let (items, _) = fill_page(&row_context, &row_query, &mut report).await?.page.finish();
+            entry.item_ids = item_ids(&items).cloned().collect();
+            page.items.extend(items);
+        }
+        if page.values.len() > MAX_ROWS {
+            report.warn(format!("only the first {MAX_ROWS} values get their items"));
+        }
+    }
+    Ok(explain_and_respond(context, &query, page, report).await)
+}
+
+/// Runs the stages that follow the choice of the items.
+async fn explain_and_respond(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    mut page: FinishedPage,
+    mut report: QueryReport,
+) -> RecommendResponse {
     if context.request.explain {
         // The future is boxed so that the future of a request without reasons stays small.
-        Box::pin(explain::add_reasons(context, &query, &mut page.items, &mut report)).in_span("reasons").await;
+        Box::pin(explain::add_reasons(context, query, &mut page.items, &mut report)).in_span("reasons").await;
         report.record_stage_time(context, "reasons");
     }
     if context.request.features {
-        Box::pin(explain::add_features(context, &query, &mut page.items, &mut report)).await;
+        Box::pin(explain::add_features(context, query, &mut page.items, &mut report)).await;
     }
-    let recommendation_id = record::record_recommendation(context, &query, &page.items, &mut report);
-    Ok(respond::build_response(context, &query, page, recommendation_id, report))
+    let recommendation_id = record::record_recommendation(context, query, &page.items, &mut report);
+    respond::build_response(context, query, page, recommendation_id, report)
 }
 
 /// A page of one kind of list.
@@ -73,15 +127,7 @@ async fn compute_list<'a, B: PipelineBackend>(
     user: LoadedUser,
     report: &mut QueryReport,
 ) -> Result<ComputedList<'a, B>> {
-    let public_request = if public_basket::is_needed(context) {
-        Box::pin(public_basket::without_hidden_items(context, report)).await?
-    } else {
-        None
-    };
-    let public_context = match public_request {
-        Some(request) => Some(Box::new(context.with_request(*request)?)),
-        None => None,
-    };
+    let public_context = public_context(context, report).await?;
     let context = public_context.as_deref().unwrap_or(context);
 
     let query = build_query::build_query(context, user, report).in_span("build_query").await?;
@@ -90,6 +136,18 @@ async fn compute_list<'a, B: PipelineBackend>(
     // Retrieval, business rules, re-ranking and hydration repeat until the page is full.
     let filled = fill_page(context, &query, report).await?;
     Ok(ComputedList { public_context, query, filled })
+}
+
+/// Returns the context without the items of a browser's basket that it may not know of, if there are any.
+async fn public_context<'a, B: PipelineBackend>(
+    context: &QueryContext<'a, B>,
+    report: &mut QueryReport,
+) -> Result<Option<Box<QueryContext<'a, B>>>> {
+    if !public_basket::is_needed(context) {
+        return Ok(None);
+    }
+    let request = Box::pin(public_basket::without_hidden_items(context, report)).await?;
+    request.map(|request| context.with_request(*request).map(Box::new)).transpose()
 }
 
 /// Returns the context of the scenario's fallback, if [`recommend`] would serve that. Records nothing.
@@ -270,6 +328,6 @@ impl FilledPage {
             let message = "the rest of the list could not be read in time; try again";
             return Err(Error::new(ErrorKind::Unavailable, message));
         }
-        Ok(FinishedPage { items, next_cursor: (!self.is_exhausted).then_some(next_cursor) })
+        Ok(FinishedPage { items, values: Vec::new(), next_cursor: (!self.is_exhausted).then_some(next_cursor) })
     }
 }

@@ -14,3 +14,4 @@ pub(crate) mod reserves;
 pub(crate) mod respond;
 pub(crate) mod retrieve;
 pub(crate) mod trials;
+pub(crate) mod values;

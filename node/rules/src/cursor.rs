@@ -5,7 +5,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use docent_types::codec::FieldSince34;
+use docent_types::codec::{FieldSince34, FieldSince36};
 use docent_types::list_kind::FallbackReason;
 use docent_types::{Error, Result, codec};
 use serde::{Deserialize, Serialize};
@@ -31,6 +31,9 @@ pub struct PageCursor {
     /// Set if the first page came from the scenario's fallback, which the later ones then continue.
     #[serde(with = "FieldSince34::<5>")]
     pub fallback_reason: Option<FallbackReason>,
+    /// The fingerprint of the item that the first page of `because_you_viewed` has named, which the later ones keep.
+    #[serde(with = "FieldSince36::<6>")]
+    pub source_item: Option<u64>,
 }
 
 impl PageCursor {

@@ -393,6 +393,7 @@ mod tests {
             features: Vec::new(),
             formula_factor: None,
             probability: None,
+            progress: None,
         }
     }
 

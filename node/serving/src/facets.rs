@@ -16,6 +16,7 @@ use docent_types::ItemId;
 use docent_types::item::Item;
 use docent_types::schema::attribute::TAG_SEPARATOR;
 use docent_types::store_row::StoreRow;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -28,6 +29,8 @@ pub(crate) struct FacetIndex {
     columns: BTreeMap<Arc<ItemField>, FacetColumn>,
     stores: StoreIndex,
     titles: TitleTermColumn,
+    /// The numbers of the items that have a date, newest first and then by id.
+    by_date: BTreeMap<(Reverse<i64>, ItemId), u32>,
     /// Increases whenever the values of an item change.
     revision: u64,
 }
@@ -112,6 +115,12 @@ fn is_list(text: &str) -> bool {
 fn tag_list_value<'a>(values: &'a [FacetValue], attribute: &ItemField) -> &'a str {
     let list = values.iter().find(|value| *value.field == *attribute && is_list(&value.text));
     list.map_or("", |value| &value.text)
+}
+
+/// Returns the time of an item's publication, or else the start of its availability.
+fn date_ms(values: &[FacetValue]) -> Option<i64> {
+    let time_of = |field: ItemField| values.iter().find(|value| *value.field == field)?.text.parse().ok();
+    time_of(ItemField::Published).or_else(|| time_of(ItemField::AvailableFrom))
 }
 
 impl FacetColumn {
@@ -251,9 +260,15 @@ impl FacetIndex {
     /// Stores an item's new values, updates its tags, and takes it out of the postings of the values that it no longer
     /// has. The caller has already added it to the postings of the new values.
     fn replace_values(&mut self, item_number: u32, new_values: Box<[FacetValue]>) {
-        let old_values = &mut self.items[item_number as usize].values;
+        let IndexedItem { id, values: old_values } = &mut self.items[item_number as usize];
         if *old_values == new_values {
             return;
+        }
+        if let Some(old_ms) = date_ms(old_values) {
+            self.by_date.remove(&(Reverse(old_ms), id.clone()));
+        }
+        if let Some(new_ms) = date_ms(&new_values) {
+            self.by_date.insert((Reverse(new_ms), id.clone()), item_number);
         }
 
         for FacetValue { field, text, .. } in old_values.iter().chain(&new_values) {
@@ -309,6 +324,22 @@ impl FacetIndex {
 
     pub(crate) fn item_id(&self, item_number: u32) -> &ItemId {
         &self.items[item_number as usize].id
+    }
+
+    /// Iterates over the items among `allowed` that have a date, newest first, each with that date.
+    pub(crate) fn newest_items<'a>(&'a self, allowed: Option<&'a Bitmap>) -> impl Iterator<Item = (&'a ItemId, i64)> {
+        let dated = self.by_date.iter().filter(move |(_, number)| allowed.is_none_or(|set| set.contains(**number)));
+        dated.map(|((Reverse(date_ms), id), _)| (id, *date_ms))
+    }
+
+    /// Iterates over an item's values for a field.
+    pub(crate) fn values_of<'a>(
+        &'a self,
+        id: &ItemId,
+        field: &'a ItemField,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        let values = self.item_number(id.as_str()).map_or(&[][..], |number| &self.items[number as usize].values);
+        values.iter().filter(move |value| *value.field == *field).map(|value| &*value.text)
     }
 
     /// Iterates over the items that have a value for the field, each with that value.

@@ -33,10 +33,12 @@ use docent_placement::SlotHasher;
 use docent_placement::initial::VIRTUAL_WORKERS;
 use docent_proto::internal::query::EncodedQuery;
 use docent_proto::internal::shard::{CATALOG_COUNTS_WORKER, PopularityCountsChunk};
+use docent_rules::field::{ItemField, MAX_LITERAL_BYTES, split_tags};
 use docent_shard::items::import::store_rows::scan_store_rows;
 use docent_shard::items::state_machine::{scan_deleted_items, scan_items};
 use docent_shard::{ApplyEffects, InMemoryView, StateView};
 use docent_types::item::ItemState;
+use docent_types::limits::MAX_CATEGORIES;
 use docent_types::product::ProductName;
 use docent_types::{Error, ErrorKind, ItemId, Result, ShardId, Slot, SlotRange};
 use indexes::TableIndex;
@@ -448,6 +450,20 @@ impl ItemTable {
     pub fn click_payloads(&self, ids: &[ItemId]) -> Vec<Option<Vec<f32>>> {
         let popularity = self.popularity();
         ids.iter().map(|id| popularity.click_payload(id)).collect()
+    }
+
+    /// Returns each item's first values for a field, without those that are too long for a filter to name.
+    pub fn field_values(&self, ids: &[ItemId], name: &str, is_tags: bool) -> Vec<Vec<String>> {
+        let field = ItemField::from_name(name);
+        let facets = self.filter_evaluator.facets();
+        let mut values_by_item = Vec::with_capacity(ids.len());
+        for id in ids {
+            let texts = facets.values_of(id, &field);
+            let mut values: Vec<&str> = if is_tags { texts.flat_map(split_tags).collect() } else { texts.collect() };
+            values.retain(|value| (1..=MAX_LITERAL_BYTES).contains(&value.len()));
+            values_by_item.push(values.into_iter().take(MAX_CATEGORIES).map(str::to_owned).collect());
+        }
+        values_by_item
     }
 
     /// Applies the changes of popularity to the set of items without likes.

@@ -340,6 +340,9 @@ impl ShardService {
             ShardRequest::ReadHistoryItems(request) => {
                 self.read_history_items(request, deadline).await.map(ShardResponse::HistoryItems)
             }
+            ShardRequest::ListRecentItems(request) => {
+                self.read_recent_items(request, deadline).await.map(ShardResponse::RecentItems)
+            }
             ShardRequest::ListPurchases(request) => {
                 self.read_purchases(request, deadline).await.map(ShardResponse::Purchases)
             }
@@ -666,6 +669,15 @@ impl ShardService {
             ReadKind::RerankFeatures { version } => ShardResponse::RerankFeatures(map_shards(shards, |shard, ids| {
                 self.rerank_features(version, shard, ids)
             })),
+            ReadKind::FieldValues { name, is_tags } => ShardResponse::FieldValues(map_shards(shards, |shard, ids| {
+                let (_, items) = self.readable_item_replica(shard)?;
+                Ok(items.serving.table().field_values(ids, &name, is_tags))
+            })),
+            ReadKind::TextQuery { version, text } => {
+                ShardResponse::SimilarItemsQueries(map_shards(shards, |shard, _| {
+                    Ok(vec![self.model_index(version, shard)?.retriever().text_query(&text)])
+                }))
+            }
             ReadKind::SimilarItemsQuery { version, evidence } => {
                 ShardResponse::SimilarItemsQueries(map_shards(shards, |shard, ids| {
                     let index = self.model_index(version, shard)?;
@@ -777,7 +789,8 @@ fn is_long_read(read: &ItemReadRequest) -> bool {
         ReadKind::Metadata | ReadKind::StoreMetadata { .. } => item_count > MAX_INLINE_READ_ITEMS,
         ReadKind::Payload { payload_kind, .. } => payload_kind.size_bytes() > LONG_QUERY_BYTES,
         ReadKind::Features { .. } => true,
-        ReadKind::RerankFeatures { .. } => item_count > 4 * MAX_INLINE_READ_ITEMS,
+        ReadKind::RerankFeatures { .. } | ReadKind::FieldValues { .. } => item_count > 4 * MAX_INLINE_READ_ITEMS,
+        ReadKind::TextQuery { text, .. } => text.len() > docent_types::limits::MAX_TEXT_BYTES,
         ReadKind::SimilarItemsQuery { .. } | ReadKind::ClickPayload => false,
     }
 }

@@ -13,6 +13,7 @@ use docent_types::query::{
 };
 use docent_types::reason::MainReason;
 use docent_types::schema::attribute::parse_time_ms;
+use docent_types::value_list::{RecommendedValue, ValuesRequest};
 use docent_types::{Error, ErrorKind, ItemId, NodeId, Result, UserId, limits};
 
 /// The number of items in a response if neither the request nor its scenario sets `n`.
@@ -92,6 +93,14 @@ fn basket_events_from_proto(field: &str, events: Vec<v1::BasketEvent>) -> Result
     Ok(basket)
 }
 
+fn values_from_proto(v1::ValuesRequest { by, related_to, items_per_value }: v1::ValuesRequest) -> ValuesRequest {
+    ValuesRequest { by, related_to: absent_if_empty(related_to), items_per_value }
+}
+
+fn value_to_proto(RecommendedValue { value, score, item_ids }: RecommendedValue) -> v1::RecommendedValue {
+    v1::RecommendedValue { value, score, item_ids: item_ids.into_iter().map(Into::into).collect() }
+}
+
 impl TryFrom<v1::RecommendRequest> for RecommendRequest {
     type Error = Error;
 
@@ -112,14 +121,18 @@ impl TryFrom<v1::RecommendRequest> for RecommendRequest {
             user_vector: non_empty(request.user_vector).map(Into::into),
             event_types: non_empty(request.event_types),
             category: parse_optional_category(request.category)?,
+            text: absent_if_empty(request.text),
+            values: request.values.map(values_from_proto),
         };
-        let RecommendRequest { subject, viewer, user_vector, .. } = subject_fields.into_request()?;
+        let RecommendRequest { subject, values, viewer, user_vector, .. } = subject_fields.into_request()?;
         Ok(RecommendRequest {
             subject,
+            values,
             viewer,
             pending_events: basket_events_from_proto("pending_events", request.pending_events)?,
             page_item_id,
             product_stand_ins: Vec::new(),
+            used_source_ids: Vec::new(),
             user_vector,
             at_ms: request.at_ms,
             scenario: absent_if_empty(request.scenario),
@@ -264,6 +277,7 @@ impl From<RecommendedItem> for v1::RecommendedItem {
             id: item.item_id.into(),
             score: item.score,
             probability: item.probability,
+            progress: item.progress,
             source: source_name(item.source).to_owned(),
             reasons: item.reasons.into_iter().map(Into::into).collect(),
             main_reason: item.main_reason.map(|reason| (*reason).into()),
@@ -363,6 +377,8 @@ impl From<RecommendResponse> for v1::RecommendResponse {
         v1::RecommendResponse {
             recommendation_id: response.recommendation_id,
             items: response.items.into_iter().map(Into::into).collect(),
+            values: response.values.into_iter().map(value_to_proto).collect(),
+            source_item: response.source_item.and_then(|source| source.item).map(Into::into),
             model: Some(response.model.into()),
             coverage: Some(response.coverage.into()),
             session: response.session,

@@ -18,6 +18,7 @@ use docent_types::experiment::results::ExperimentCounts;
 use docent_types::experiment::traffic::TrafficSample;
 use docent_types::experiment::{CountRequest, EarlierOutcome, EnrollmentStatus, ExperimentId};
 use docent_types::history_items::{HistoryItems, HistorySelector};
+use docent_types::history_list::{HistoryList, RecentItem};
 use docent_types::item::{DeletedItem, ItemState};
 use docent_types::listing::{ListPosition, PageBudget, PrefixPage, ShardPage, TitlePage, TitleRank, UserEventSample};
 use docent_types::merge::{ErasureMark, MergeActivity, MergeState};
@@ -26,7 +27,7 @@ use docent_types::order::{Order, OrderOutcome, ReplacedEvent};
 use docent_types::order_owner::{HeldOrder, OrderHint, OrderHintPage, OrderKey, OrderRead};
 use docent_types::product::VariantRank;
 use docent_types::purge::{ReceiptId, ReceiptRecord};
-use docent_types::query::{EventSignal, FeatureContribution, HidingEvent, ScoredItem, WindowScore};
+use docent_types::query::{BasketEvent, EventSignal, FeatureContribution, HidingEvent, ScoredItem, WindowScore};
 use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::results::{ResultsQuery, ShardResults};
 use docent_types::schema::Schema;
@@ -252,6 +253,8 @@ pub enum ShardRequest {
     PreviewOrders { shard: ShardId, orders: Vec<Order> },
     /// Reads what imports have replaced of a frozen visitor's events, as far as it fits a message. Since format 36.
     ReadReplaced { shard: ShardId, user_id: UserId },
+    /// Reads a user's recent items; leader only, linearizable. It needs `Feature::ContentLists`.
+    ListRecentItems(RecentItemsRequest),
 }
 
 /// A request for one shard's part of a page of a listing.
@@ -316,6 +319,18 @@ pub struct PurchasesResponse {
     pub does_model_rank_repeats: bool,
 }
 
+/// A request for the items with which a list of a user's history begins.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RecentItemsRequest {
+    pub shard: ShardId,
+    pub user_id: UserId,
+    pub list: HistoryList,
+    /// If set, only events of these types add an item.
+    pub event_types: Option<Vec<String>>,
+    /// The events that count as if they followed the stored ones, oldest first.
+    pub pending_events: Vec<BasketEvent>,
+}
+
 /// A search of some shards' items.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SearchRequest {
@@ -368,6 +383,8 @@ pub enum RetrievalSource {
     Unliked { seed: u64 },
     /// A ranking by a model or by popularity, corrected by the click model. Since format 34.
     Clicks(ClickSearch),
+    /// The items that have a date, newest first. Their scores fall with their age at `now_ms`. Since format 36.
+    Latest { now_ms: i64 },
 }
 
 impl RetrievalSource {
@@ -376,7 +393,10 @@ impl RetrievalSource {
         match self {
             RetrievalSource::Model { version, .. } => Some(*version),
             RetrievalSource::Clicks(search) => search.model.as_ref().map(|(version, _)| *version),
-            RetrievalSource::Popular(_) | RetrievalSource::Scored(_) | RetrievalSource::Unliked { .. } => None,
+            RetrievalSource::Popular(_)
+            | RetrievalSource::Scored(_)
+            | RetrievalSource::Unliked { .. }
+            | RetrievalSource::Latest { .. } => None,
         }
     }
 }
@@ -418,6 +438,17 @@ pub enum ReadKind {
     /// Like `Metadata`, with the attributes of this store in place of the catalog's. Since format 34.
     StoreMetadata {
         store_code: String,
+    },
+    /// The query for the items that match a text. It needs no ids, and the reply is `SimilarItemsQueries` with one
+    /// entry. Since format 36.
+    TextQuery {
+        version: u64,
+        text: String,
+    },
+    /// Each item's values of a field, which is named as in a filter. Since format 36.
+    FieldValues {
+        name: String,
+        is_tags: bool,
     },
 }
 
@@ -581,6 +612,10 @@ pub enum ShardResponse {
     OrderOutcomes(Vec<OrderOutcome>),
     /// Reply to `ReadReplaced`.
     Replaced(Vec<ReplacedEvent>),
+    /// Reply to `ListRecentItems`, newest first. It is empty if the user has opted out.
+    RecentItems(Vec<RecentItem>),
+    /// Reply to [`ReadKind::FieldValues`].
+    FieldValues(PerShard<Vec<Vec<String>>>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

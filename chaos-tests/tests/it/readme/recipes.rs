@@ -91,6 +91,11 @@ fn a_feed_follows_a_new_reader_and_shows_a_new_article() {
     output.assert_has("pages", &["\"science-"]);
     output.assert_lacks("pages", &["\"science-1\""]);
     output.assert_has("publish", &["┆ comet ┆"]);
+    output.assert_has("rows", &["1 ┆ football-2", "1 ┆ science-3", "because of Football interview", "1 ┆ comet"]);
+    output.assert_lacks("rows", &["failed"]);
+    output.assert_has("related", &["1 ┆ science-"]);
+    output.assert_has("topics", &["┆ Science ", "┆ Football "]);
+    output.assert_has("wish", &["1 ┆ cooking-4"]);
 }
 
 #[test]
@@ -98,7 +103,7 @@ fn a_video_site_plays_the_next_episode_and_not_the_abandoned_video() {
     let output = run_recipe("video");
     output.assert_has("list", &["│ 1 ┆ guitar-3 ┆"]);
     output.assert_lacks("list", &["prank", "guitar-2"]);
-    output.assert_has("rows", &["\"similar\"", "\"popular\""]);
+    output.assert_has("rows", &["\"source_item\"", "\"similar\"", "\"popular\""]);
     output.assert_lacks("rows", &["\"error\"", "prank"]);
     output.assert_lacks("hide", &["Guitar lesson 3", "Guitar lesson 4"]);
 }

@@ -57,7 +57,7 @@ pub struct StartArgs {
     /// Limit the experiment to the requests that name this scenario
     #[arg(long)]
     scenario: Option<String>,
-    /// The metric that decides the verdict [default: total_revenue if the arms differ in list, or else clicks]
+    /// The metric that decides the verdict [default: total_revenue or goal if the arms differ in list, or else clicks]
     #[arg(long, value_parser = ExperimentMetric::ALL.map(ExperimentMetric::name))]
     metric: Option<String>,
     /// Stop an arm that is clearly below the control on this metric
@@ -242,8 +242,11 @@ fn print_experiment(experiment: &v1::Experiment) {
         Some((ended_ms, reason)) => format!("experiment {name} ended at {}: {reason}", output::format_time(ended_ms)),
         None => format!("experiment {name} is running since {}", output::format_time(experiment.started_ms)),
     });
-    let header = ["arm", "share", "serves", "users", "clicks", "purchases", "attributed revenue", "total revenue"];
-    let rows = experiment.arms.iter().map(|arm| arm_row(arm, experiment.is_revenue_comparable));
+    let mut metrics = Vec::from(ExperimentMetric::ALL);
+    metrics.retain(|metric| experiment.shown_metrics.iter().any(|name| name == metric.name()));
+    let mut header = vec!["arm", "share", "serves", "users"];
+    header.extend(metrics.iter().map(|metric| metric.label(experiment.goal.as_deref())));
+    let rows = experiment.arms.iter().map(|arm| arm_row(arm, &metrics, experiment.is_revenue_comparable));
     output::print_multiline_table(&header, &["share", "users"], rows);
     if let Some(currency) = &experiment.currency {
         output::print_line(format!("revenue in {currency}"));
@@ -264,7 +267,7 @@ fn print_experiment(experiment: &v1::Experiment) {
     experiment.warnings.iter().for_each(output::print_note);
 }
 
-fn arm_row(arm: &v1::ExperimentArm, is_revenue_comparable: bool) -> Vec<String> {
+fn arm_row(arm: &v1::ExperimentArm, metrics: &[ExperimentMetric], is_revenue_comparable: bool) -> Vec<String> {
     let mut serves = match (arm.version, &arm.schedule) {
         (Some(version), _) => format!("version {version}"),
         (None, Some(schedule)) => format!("schedule {schedule}"),
@@ -275,8 +278,15 @@ fn arm_row(arm: &v1::ExperimentArm, is_revenue_comparable: bool) -> Vec<String> 
     }
     let share = if arm.stopped_ms.is_some() { "stopped".to_owned() } else { format!("{:.1}%", 100.0 * arm.share) };
     let mut row = vec![arm.name.clone(), share, serves, output::format_count(arm.users)];
-    for metric in [&arm.clicks, &arm.purchases, &arm.revenue, &arm.total_revenue] {
-        let figures = metric.clone().unwrap_or_default();
+    for metric in metrics {
+        let figures = match metric {
+            ExperimentMetric::Clicks => &arm.clicks,
+            ExperimentMetric::Goal => &arm.goal,
+            ExperimentMetric::Purchases => &arm.purchases,
+            ExperimentMetric::Revenue => &arm.revenue,
+            ExperimentMetric::TotalRevenue => &arm.total_revenue,
+        };
+        let figures = figures.clone().unwrap_or_default();
         let comparison = figures.comparison.map(format_comparison).unwrap_or_default();
         row.push(format!("{:.3}{comparison}", figures.per_user));
     }

@@ -135,6 +135,9 @@ struct RecommendationsArgs {
     /// File format [default: parquet for the extension .parquet, otherwise text]
     #[arg(long, value_enum)]
     format: Option<ListFormat>,
+    /// Add titles, and a recommendation_id that credits clicks in the results. Text is then JSON Lines
+    #[arg(long)]
+    details: bool,
 }
 
 /// The number of recommendations for each user if neither a flag nor a scenario is given.
@@ -208,7 +211,10 @@ pub async fn run(flags: &GlobalFlags, args: &ExportArgs) -> Result<()> {
             write_file(out, async |target| export_vectors(source, *keyspace, *version, format, target).await).await
         }
         ExportCommand::Recommendations(lists) => {
-            let format = choose_format(lists.format, out, ListFormat::Text)?;
+            let format = match lists.format {
+                None if lists.details => choose_format(None, out, NestedFormat::Jsonl)?.into(),
+                format => choose_format(format, out, ListFormat::Text)?,
+            };
             write_file(out, async |target| export_recommendations(source, lists, format, target).await).await
         }
     }
@@ -447,14 +453,18 @@ async fn export_recommendations(
         pseudonymous: source.is_pseudonymous,
         filter: args.filter.clone().unwrap_or_default(),
         scenario: args.scenario.clone().unwrap_or_default(),
+        details: args.details,
     };
     let has_rules = args.filter.is_some() || args.scenario.is_some();
     let stream = source.cluster.call_idempotent(GrpcClient::export_recommendations, request).await?;
     let writer = match format {
+        ListFormat::Text if args.details => {
+            RecordWriter::lines(target, |out, user| writeln!(out, "{}", detailed_list_json(user)))
+        }
         ListFormat::Text => {
             RecordWriter::lines(target, |out, user| writeln!(out, "{}", format_recommendation_line(user)))
         }
-        ListFormat::Parquet => RecordWriter::parquet(target, parquet_tables::recommendation_columns())?,
+        ListFormat::Parquet => RecordWriter::parquet(target, parquet_tables::recommendation_columns(args.details))?,
     };
     let mut printed_warnings = BTreeSet::new();
     write_pages(stream, writer, |page: v1::RecommendationPage| {
@@ -466,6 +476,11 @@ async fn export_recommendations(
         Ok(page.users)
     })
     .await
+}
+
+fn detailed_list_json(user: &v1::UserRecommendations) -> serde_json::Value {
+    let items = user.item_ids.iter().zip(&user.titles).map(|(id, title)| json!({ "id": id, "title": title }));
+    json!({ "user_id": user.user_id, "recommendation_id": user.recommendation_id, "items": Vec::from_iter(items) })
 }
 
 /// Formats `user<TAB>item item ...`. Ids that contain white space would be ambiguous, so they are escaped.

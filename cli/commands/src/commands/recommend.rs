@@ -13,8 +13,20 @@ use docent_proto::v1;
 #[derive(Debug, clap::Args)]
 pub struct RecommendArgs {
     /// The user's id
-    #[arg(allow_negative_numbers = true, required_unless_present_any = ["basket", "scenario"])]
+    #[arg(allow_negative_numbers = true, required_unless_present_any = ["basket", "scenario", "text", "related_to"])]
     user: Option<String>,
+    /// List the items that match this text, such as a wish
+    #[arg(long, conflicts_with = "basket")]
+    text: Option<String>,
+    /// List the values of this attribute, or of `category`, in the place of items
+    #[arg(long, value_name = "FIELD")]
+    values: Option<String>,
+    /// List the values that are related to this one
+    #[arg(long, value_name = "VALUE", requires = "values")]
+    related_to: Option<String>,
+    /// Give each of the first 10 values a row of this many items
+    #[arg(long, value_name = "N", requires = "values")]
+    items_per_value: Option<u32>,
     #[command(flatten)]
     list: UserQueryFlags,
     #[command(flatten)]
@@ -132,11 +144,18 @@ pub async fn run_recommend(flags: &GlobalFlags, args: &RecommendArgs) -> Result<
     let request = v1::RecommendRequest {
         explain: args.reasons.explain,
         profile: args.timings,
+        text: args.text.clone().unwrap_or_default(),
+        values: args.values.clone().map(|by| v1::ValuesRequest {
+            by,
+            related_to: args.related_to.clone().unwrap_or_default(),
+            items_per_value: args.items_per_value.unwrap_or(0),
+        }),
         ..args.list.to_request(args.user.clone().unwrap_or_default())
     };
     let cluster = flags.cluster_client()?;
     let response = request_recommendations(&cluster, request).await?;
-    print_response(flags, &cluster, &response, NO_ITEMS_MESSAGE).await
+    let is_about_catalog = args.text.is_none() && args.values.is_none();
+    print_response(flags, &cluster, &response, if is_about_catalog { NO_ITEMS_MESSAGE } else { "no items" }).await
 }
 
 /// Sends one recommendation request.
@@ -254,7 +273,7 @@ pub async fn run_onboarding(flags: &GlobalFlags, args: &OnboardingArgs) -> Resul
 }
 
 /// The message shown for a response without items.
-pub(super) const NO_ITEMS_MESSAGE: &str = "no items: nothing has been imported yet, or everything is excluded";
+const NO_ITEMS_MESSAGE: &str = "no items: nothing has been imported yet, or everything is excluded";
 
 /// Prints a response, with `empty_message` in place of the table if it has no items.
 async fn print_response(
@@ -274,7 +293,16 @@ async fn print_response(
 
 /// Prints a response as text, with `empty_message` in place of the table if it has no items.
 pub(super) fn print_response_table(response: &v1::RecommendResponse, empty_message: &str) {
-    if response.items.is_empty() {
+    if let Some(source) = &response.source_item {
+        let name = if source.title.is_empty() { &source.item_id } else { &source.title };
+        output::print_line(format!("because of {name}"));
+    }
+    if !response.values.is_empty() {
+        let rows = response.values.iter().zip(1..).map(|(entry, rank): (_, u32)| {
+            vec![rank.to_string(), entry.value.clone(), format!("{:.4}", entry.score), entry.item_ids.join(", ")]
+        });
+        output::print_table(&["", "value", "score", "items"], &["", "score"], rows);
+    } else if response.items.is_empty() {
         // The command's own message is about another kind of list than the one that a scenario has chosen.
         let is_requested_kind = response.list.is_empty() && response.fallback.is_none();
         output::print_line(if is_requested_kind { empty_message } else { "no items" });
@@ -288,13 +316,17 @@ pub(super) fn print_response_table(response: &v1::RecommendResponse, empty_messa
     }
 }
 
-/// Builds the table of a response's items. The last three columns appear only if they have content.
+/// Builds the table of a response's items. The last four columns appear only if they have content.
 fn response_table(response: &v1::RecommendResponse) -> comfy_table::Table {
     let has_reasons = response.items.iter().any(|item| format_reason(item).is_some());
     let has_factors = response.items.iter().any(|item| item.formula_factor.is_some());
     let mut header = vec!["", "item", "title", "categories", "score", "source"];
     if response.items.iter().any(|item| item.probability.is_some()) {
         header.push("probability");
+    }
+    let has_progress = response.items.iter().any(|item| item.progress.is_some());
+    if has_progress {
+        header.push("progress");
     }
     if has_factors {
         header.push("factor");
@@ -314,6 +346,9 @@ fn response_table(response: &v1::RecommendResponse) -> comfy_table::Table {
             recommended.source.clone(),
         ];
         row.extend(recommended.probability.map(|probability| format!("{probability:.4}")));
+        if has_progress {
+            row.push(recommended.progress.map(|share| format!("{:.0}%", 100.0 * share)).unwrap_or_default());
+        }
         if has_factors {
             row.push(recommended.formula_factor.map(|factor| factor.to_string()).unwrap_or_default());
         }

@@ -75,8 +75,13 @@ fn print_report(report: &ResultsReport) {
         }
     }
     output::print_line(format!("{} to {} (UTC){currency}", report.first_day, report.last_day));
-    let header = ["row", "lists", "impressions", "clicks", "orders", "revenue", "shop orders", "shop revenue"];
-    let rows = report.rows.iter().chain([&report.total]).map(|row| table_row(row, is_by_currency));
+    let site_goal = report.goal.as_ref().map(|goal| format!("site {goal}"));
+    let mut header = vec!["row", "lists", "impressions", "clicks"];
+    header.extend(report.goal.iter().chain(&site_goal).map(String::as_str));
+    if report.has_orders {
+        header.extend(["orders", "revenue", "shop orders", "shop revenue"]);
+    }
+    let rows = report.rows.iter().chain([&report.total]).map(|row| table_row(report, row, is_by_currency));
     if is_by_currency {
         output::print_multiline_table(&header, &header[1..], rows);
     } else {
@@ -87,7 +92,7 @@ fn print_report(report: &ResultsReport) {
     }
 }
 
-fn table_row(row: &ResultRow, is_by_currency: bool) -> Vec<String> {
+fn table_row(report: &ResultsReport, row: &ResultRow, is_by_currency: bool) -> Vec<String> {
     let mut amounts = [row.revenue, row.shop_revenue].map(|amount| format!("{amount:.2}"));
     if is_by_currency {
         let lines = |amount: fn(&CurrencyRevenue) -> f64| {
@@ -100,16 +105,24 @@ fn table_row(row: &ResultRow, is_by_currency: bool) -> Vec<String> {
     let list = row.list.as_ref().map(|list| if row.is_fallback { format!("{list} (fallback)") } else { list.clone() });
     let labels = [&row.day, &row.scenario, &list, &row.item_id];
     let labels: Vec<&str> = labels.into_iter().flatten().map(String::as_str).collect();
-    vec![
+    let mut cells = vec![
         if labels.is_empty() { "total".to_owned() } else { labels.join(" / ") },
         row.lists.map(format_figure).unwrap_or_default(),
         format_figure(row.impressions),
         format_figure(row.clicks),
-        format_figure(row.orders),
-        revenue,
-        format_figure(row.shop_orders),
-        shop_revenue,
-    ]
+    ];
+    if report.goal.is_some() {
+        cells.extend([row.goal, row.site_goal].map(format_goal));
+    }
+    if report.has_orders {
+        cells.extend([format_figure(row.orders), revenue, format_figure(row.shop_orders), shop_revenue]);
+    }
+    cells
+}
+
+/// Formats a number of events, or a sum of their values.
+fn format_goal(amount: f64) -> String {
+    if amount.fract() == 0.0 { format_figure(amount as i64) } else { format!("{amount:.2}") }
 }
 
 fn format_figure(count: i64) -> String {

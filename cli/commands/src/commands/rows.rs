@@ -1,7 +1,7 @@
 //! `docent rows`, which requests several lists for one page.
 
 use super::query_flags::{PersonalQueryFlags, ReasonFlags};
-use super::recommend::{NO_ITEMS_MESSAGE, print_response_table};
+use super::recommend::print_response_table;
 use crate::error::{CliError, Result};
 use crate::global_flags::GlobalFlags;
 use crate::{http_types, output};
@@ -18,7 +18,8 @@ use docent_types::schema::AttributeTypes;
 #[derive(Debug, clap::Args)]
 pub struct RowsArgs {
     /// The rows from top to bottom, each one of: recommendations, buy-again[:TYPE,...], bought-together:ITEM,...,
-    /// similar:ITEM, popular[:WINDOW], trending[:WINDOW]
+    /// similar:ITEM, popular[:WINDOW], trending[:WINDOW], latest[:CATEGORY], and recently-viewed, continue or
+    /// because-you-viewed with optional :TYPE,...
     #[arg(value_name = "ROW", required = true, value_parser = parse_row)]
     rows: Vec<RowArgument>,
     /// The user who sees the page
@@ -40,6 +41,7 @@ struct RowArgument {
     item_ids: Vec<String>,
     event_types: Vec<String>,
     window: String,
+    category: String,
 }
 
 fn parse_row(text: &str) -> Result<RowArgument, String> {
@@ -55,7 +57,10 @@ fn parse_row(text: &str) -> Result<RowArgument, String> {
         _ if parameter.is_empty() => {}
         ListKind::Similar => row.item_ids = vec![parameter.to_owned()],
         ListKind::BoughtTogether | ListKind::Recommendations => row.item_ids = values,
-        ListKind::BuyAgain => row.event_types = values,
+        ListKind::BuyAgain | ListKind::RecentlyViewed | ListKind::Continue | ListKind::BecauseYouViewed => {
+            row.event_types = values
+        }
+        ListKind::Latest => row.category = parameter.to_owned(),
         ListKind::Popular | ListKind::Trending => {
             parse_window_hours(parameter).map_err(|error| error.message)?;
             row.window = parameter.to_owned();
@@ -75,6 +80,7 @@ pub async fn run(flags: &GlobalFlags, args: &RowsArgs) -> Result<()> {
         list: row.list,
         item_ids: row.item_ids,
         event_types: row.event_types,
+        category: row.category,
         explain: args.reasons.explain,
         ranking_options: Some(v1::RankingOptions { window: row.window, ..ranking_options.clone() }),
         ..options.clone()
@@ -92,7 +98,7 @@ pub async fn run(flags: &GlobalFlags, args: &RowsArgs) -> Result<()> {
         for (row, result) in args.rows.iter().zip(&results) {
             output::print_line(format!("{}:", row.text));
             if let Some(response) = &result.answer {
-                print_response_table(response, NO_ITEMS_MESSAGE);
+                print_response_table(response, "no items");
             }
             if let Some(error) = &result.error {
                 output::print_line(format!("failed: {}", error.message));

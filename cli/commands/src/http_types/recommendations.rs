@@ -7,7 +7,7 @@ use docent_api::experiments::ExperimentRef;
 use docent_api::recommendation_store::{AttributedEvent, Impression, RecommendationHistory, StoredRecommendation};
 use docent_api::recommendations::{
     Coverage, Degradation, Explanation, Feature, MainReason, ModelRef, Reason, RecommendResponse, RecommendedItem,
-    ScenarioRef, StageTime, UsedFallback,
+    RecommendedValue, ScenarioRef, StageTime, UsedFallback,
 };
 use docent_proto::v1;
 use docent_types::schema::AttributeTypes;
@@ -17,6 +17,8 @@ pub fn recommend_response(response: &v1::RecommendResponse, types: &AttributeTyp
     Ok(RecommendResponse {
         recommendation_id: response.recommendation_id.clone(),
         items: convert_all(&response.items, |item| recommended_item(item, types))?,
+        values: response.values.iter().cloned().map(recommended_value).collect(),
+        source_item: response.source_item.as_ref().map(|metadata| item_metadata(metadata, types)),
         model: model_ref(response.model.as_ref()),
         coverage: coverage(response.coverage.as_ref())?,
         session: response.session.clone(),
@@ -31,6 +33,10 @@ pub fn recommend_response(response: &v1::RecommendResponse, types: &AttributeTyp
         warnings: response.warnings.clone(),
         renew_visitor: false,
     })
+}
+
+fn recommended_value(v1::RecommendedValue { value, score, item_ids }: v1::RecommendedValue) -> RecommendedValue {
+    RecommendedValue { value, score, item_ids }
 }
 
 fn used_fallback(used: &v1::UsedFallback) -> Result<UsedFallback> {
@@ -61,6 +67,7 @@ fn recommended_item(item: &v1::RecommendedItem, types: &AttributeTypes) -> Resul
         features: item.features.iter().map(feature).collect(),
         formula_factor: item.formula_factor,
         probability: item.probability,
+        progress: item.progress,
         item: item.item.as_ref().map(|metadata| item_metadata(metadata, types)),
     })
 }

@@ -13,7 +13,7 @@ fn a_vector_keeps_its_exact_values_and_must_match_its_dimension() {
 
 fn format_line(user_id: &str, item_ids: [&str; 2]) -> String {
     let item_ids = item_ids.map(str::to_owned).to_vec();
-    format_recommendation_line(&v1::UserRecommendations { user_id: user_id.to_owned(), item_ids })
+    format_recommendation_line(&v1::UserRecommendations { user_id: user_id.to_owned(), item_ids, ..Default::default() })
 }
 
 #[test]

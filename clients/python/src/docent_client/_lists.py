@@ -21,6 +21,9 @@ class ListOptions(TypedDict, total=False):
     candidates: Iterable[Id] | Mapping[Any, float] | DataFrame | None
     candidate_scores: Iterable[float] | None
     personalization: float | None
+    text: str | None
+    values: types.ValuesRequest | None
+    content_only: bool | None
     user_vector: Iterable[float] | None
     pending_events: Sequence[types.BasketEvent] | None
     boost: Sequence[types.Boost] | None
@@ -147,6 +150,18 @@ class Recommendations(Sequence[Recommendation], TabularResult):
     def recommendation_id(self) -> str:
         """The id of this list. Pass it to `track` with the events that result from it."""
         return self.response["recommendation_id"]
+
+    @property
+    def values(self) -> dict[str, list[Recommendation]]:
+        """With the option `values`: each value, best first, with the items of its row."""
+        by_id = {item.id: item for item in self._items}
+        entries = self.response.get("values", [])
+        return {entry["value"]: [by_id[item_id] for item_id in entry["item_ids"]] for entry in entries}
+
+    @property
+    def source_item(self) -> types.Item | None:
+        """For `because_you_viewed`: the item of the user's history to which the others are similar."""
+        return self.response.get("source_item")
 
     @property
     def cursor(self) -> str | None:

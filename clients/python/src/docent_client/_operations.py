@@ -113,6 +113,8 @@ class Operations(ABC):
 
         A user's `pending_events`, such as this page's view, count in this list at once. To store them, `track` them.
 
+        The option `text` asks for the items that match a wish. `values={"by": "author"}` lists authors instead of items.
+
         `item_id` is the item on whose page the list is shown, for a `scenario` that chooses the kind of list.
         """
         return await self._fetch_list(options, user_id=user_id, item_id=item_id, item_ids=item_ids, events=events)
@@ -134,6 +136,30 @@ class Operations(ABC):
     ) -> Recommendations:
         """Returns a user's earlier purchases, or items with events of `event_types`, the most needed first."""
         return await self._fetch_list(options, list="buy_again", user_id=user_id, event_types=event_types)
+
+    async def recently_viewed(
+        self, user_id: Id, *, event_types: Sequence[str] | None = None, **options: Unpack[ListOptions]
+    ) -> Recommendations:
+        """Returns the items that a user has opened, newest first."""
+        return await self._fetch_list(options, list="recently_viewed", user_id=user_id, event_types=event_types)
+
+    async def unfinished(
+        self, user_id: Id, *, event_types: Sequence[str] | None = None, **options: Unpack[ListOptions]
+    ) -> Recommendations:
+        """Returns the list `continue`: what a user has begun and not finished, newest first."""
+        return await self._fetch_list(options, list="continue", user_id=user_id, event_types=event_types)
+
+    async def because_you_viewed(
+        self, user_id: Id, *, event_types: Sequence[str] | None = None, **options: Unpack[ListOptions]
+    ) -> Recommendations:
+        """Returns the items that are similar to one of a user's recent ones, which is the result's `source_item`."""
+        return await self._fetch_list(options, list="because_you_viewed", user_id=user_id, event_types=event_types)
+
+    async def latest(
+        self, *, category: str | None = None, user_id: Id | None = None, **options: Unpack[ListOptions]
+    ) -> Recommendations:
+        """Returns the items that were published last."""
+        return await self._fetch_list(options, list="latest", category=category, user_id=user_id)
 
     async def popular(
         self, *, category: str | None = None, user_id: Id | None = None, **options: Unpack[ListOptions]

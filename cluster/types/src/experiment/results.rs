@@ -19,6 +19,8 @@ pub struct PerMetric<T> {
     pub revenue: T,
     /// It has its default value in results that were recorded without it.
     pub total_revenue: T,
+    /// It has its default value in an experiment without a goal.
+    pub goal: T,
 }
 
 /// Stores a `PerMetric<$value>` as the struct `$layout`. The test of the released layouts identifies a struct by its
@@ -32,20 +34,22 @@ macro_rules! stored_as {
             revenue: $value,
             #[serde(default, with = "FieldSince34::<4>")]
             total_revenue: $value,
+            #[serde(default, with = "FieldSince36::<5>")]
+            goal: $value,
         }
 
         impl Serialize for PerMetric<$value> {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                let PerMetric { clicks, purchases, revenue, total_revenue } = *self;
-                let stored = $layout { clicks, purchases, revenue, total_revenue };
+                let PerMetric { clicks, purchases, revenue, total_revenue, goal } = *self;
+                let stored = $layout { clicks, purchases, revenue, total_revenue, goal };
                 stored.serialize(serializer)
             }
         }
 
         impl<'de> Deserialize<'de> for PerMetric<$value> {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                let $layout { clicks, purchases, revenue, total_revenue } = $layout::deserialize(deserializer)?;
-                Ok(PerMetric { clicks, purchases, revenue, total_revenue })
+                let $layout { clicks, purchases, revenue, total_revenue, goal } = $layout::deserialize(deserializer)?;
+                Ok(PerMetric { clicks, purchases, revenue, total_revenue, goal })
             }
         }
     };
@@ -62,6 +66,7 @@ impl<T> PerMetric<T> {
             purchases: value(ExperimentMetric::Purchases),
             revenue: value(ExperimentMetric::Revenue),
             total_revenue: value(ExperimentMetric::TotalRevenue),
+            goal: value(ExperimentMetric::Goal),
         }
     }
 
@@ -72,6 +77,7 @@ impl<T> PerMetric<T> {
             ExperimentMetric::Purchases => &self.purchases,
             ExperimentMetric::Revenue => &self.revenue,
             ExperimentMetric::TotalRevenue => &self.total_revenue,
+            ExperimentMetric::Goal => &self.goal,
         }
     }
 
@@ -82,6 +88,7 @@ impl<T> PerMetric<T> {
             ExperimentMetric::Purchases => &mut self.purchases,
             ExperimentMetric::Revenue => &mut self.revenue,
             ExperimentMetric::TotalRevenue => &mut self.total_revenue,
+            ExperimentMetric::Goal => &mut self.goal,
         }
     }
 }
@@ -102,6 +109,7 @@ impl AddAssign for ArmCounts {
         self.purchases += other.purchases;
         self.revenue += other.revenue;
         self.total_revenue += other.total_revenue;
+        self.goal += other.goal;
     }
 }
 
@@ -157,6 +165,13 @@ impl ExperimentCounts {
         }
         self.currencies.add_shard(shard.currencies);
         self.drop_incomparable_revenue();
+    }
+
+    /// Removes the sums of the goal, which an experiment without one neither sends nor stores.
+    pub fn drop_goal(&mut self) {
+        for arm in &mut self.arms {
+            arm.goal = MetricSums::default();
+        }
     }
 
     /// Removes the sums of revenue if they add up currencies, so that no verdict, guardrail or plan rests on them.
@@ -267,8 +282,12 @@ impl ExperimentResults {
 
     /// Returns the point of the history for these results.
     pub fn history_point(&self, counted_at_ms: i64) -> HistoryPoint {
+        let has_goal = self.arms.iter().any(|arm| arm.counts.goal.user_count() > 0);
         let arms = self.arms.iter().filter_map(|arm| arm.comparisons).map(|comparisons| {
             PerMetric::from_fn(|metric| {
+                if metric == ExperimentMetric::Goal && !has_goal {
+                    return DifferenceEstimate::default();
+                }
                 let comparison = comparisons.get(metric);
                 DifferenceEstimate { difference: comparison.difference, interval: comparison.sequential_interval }
             })

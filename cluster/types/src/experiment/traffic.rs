@@ -24,6 +24,9 @@ pub struct TrafficSample {
     pub first_click_ms: i64,
     /// Likewise for the first purchase with a price.
     pub first_revenue_ms: i64,
+    /// The time of the first event of the goal, if there is one.
+    #[serde(with = "crate::codec::FieldSince36::<6>")]
+    pub first_goal_ms: Option<i64>,
 }
 
 /// A deciding metric, and whose events count for it.
@@ -43,6 +46,7 @@ impl TrafficSample {
             with_browsers: counts,
             first_click_ms: i64::MAX,
             first_revenue_ms: i64::MAX,
+            first_goal_ms: None,
         }
     }
 
@@ -55,6 +59,7 @@ impl TrafficSample {
             total.with_browsers.add_shard(shard.with_browsers);
             total.first_click_ms = total.first_click_ms.min(shard.first_click_ms);
             total.first_revenue_ms = total.first_revenue_ms.min(shard.first_revenue_ms);
+            total.first_goal_ms = total.first_goal_ms.into_iter().chain(shard.first_goal_ms).min();
         }
         total.backend.cap_outliers();
         total.with_browsers.cap_outliers();
@@ -91,8 +96,11 @@ impl TrafficSample {
     pub fn required_days(&self, definition: &ExperimentDefinition, lift: f64) -> Option<u32> {
         let metric = definition.metric;
         let sums = self.sums(MetricChoice { metric, trust_browsers: definition.attribution.trust_browsers });
-        let first_ms =
-            if metric == ExperimentMetric::TotalRevenue { self.first_revenue_ms } else { self.first_click_ms };
+        let first_ms = match metric {
+            ExperimentMetric::TotalRevenue => self.first_revenue_ms,
+            ExperimentMetric::Goal => self.first_goal_ms?,
+            ExperimentMetric::Clicks | ExperimentMetric::Purchases | ExperimentMetric::Revenue => self.first_click_ms,
+        };
         // A few hours do not show a day's traffic, so they count as a whole day.
         let observed_ms = self.backend.counted_at_ms.saturating_sub(first_ms).clamp(DAY_MS, SAMPLED_DAYS * DAY_MS);
         // All slots together collect the sample's events in a fraction of its time.
@@ -140,7 +148,8 @@ mod tests {
     use crate::experiment::results::PerMetric;
     use crate::experiment::tests::definition;
 
-    const CLICK: PerMetric<f64> = PerMetric { clicks: 1.0, purchases: 0.0, revenue: 0.0, total_revenue: 0.0 };
+    const CLICK: PerMetric<f64> =
+        PerMetric { clicks: 1.0, purchases: 0.0, revenue: 0.0, total_revenue: 0.0, goal: 0.0 };
 
     #[test]
     fn browsers_are_suggested_only_if_the_backend_reports_nothing() {

@@ -1,4 +1,4 @@
-//! Results as format 35 sends and stores them: with the revenue of all currencies in one count.
+//! Results as format 35 sends and stores them: with the revenue of all currencies in one count, and no goal.
 
 use crate::ItemId;
 use crate::command::UserCommand;
@@ -38,7 +38,7 @@ pub fn mixed_currency(key: &ResultKey) -> Option<CurrencyCode> {
 fn mix(entries: impl IntoIterator<Item = (ResultKey, ResultCounts)>) -> BTreeMap<ResultKey, ResultCounts> {
     let mut mixed = BTreeMap::<_, ResultCounts>::new();
     for (key, counts) in entries {
-        mixed.entry(ResultKey { currency: None, ..key }).or_default().accumulate(counts);
+        mixed.entry(ResultKey { currency: None, ..key }).or_default().accumulate(ResultCounts { goal: 0, ..counts });
     }
     mixed
 }

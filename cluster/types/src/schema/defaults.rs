@@ -23,11 +23,13 @@ const ENGAGEMENT_TYPES: [&str; 14] = [
 /// Additions to a cart. They do not hide their item either.
 const CART_TYPES: [&str; 3] = ["add_to_cart", "addtocart", "cart"];
 
+/// The type that says that a user has come to the end of an item.
+pub const COMPLETE: &str = "complete";
 /// Explicit likes and one-time actions. They hide their item permanently.
 const LIKE_TYPES: [&str; 21] = [
     "add_to_wishlist",
     "bookmark",
-    "complete",
+    COMPLETE,
     "download",
     "fav",
     "favorite",

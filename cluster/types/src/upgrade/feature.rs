@@ -48,6 +48,10 @@ pub enum Feature {
     ImportDeclarations,
     /// An upload's cursor has the formats of its columns.
     UploadColumnFormats,
+    /// Shards serve the rows of a user's history, the latest items, the items for a text, and the values of items.
+    ContentLists,
+    /// Results and experiments count the schema's goal.
+    GoalCounts,
 }
 
 impl Feature {
@@ -71,6 +75,8 @@ impl Feature {
             | Feature::TypedOrders
             | Feature::ImportDeclarations
             | Feature::UploadColumnFormats
+            | Feature::ContentLists
+            | Feature::GoalCounts
             | Feature::RevenueByCurrency
             | Feature::MergedEnrollments
             | Feature::SaleReports

@@ -109,7 +109,7 @@ export class RowElement extends HTMLElement implements PageRow {
       return;
     }
     this.itemIds = list.items.map((item) => item.id);
-    this.#show("ready", renderRow(list.items, this));
+    this.#show("ready", renderRow(list, this));
     if (userId !== undefined) {
       this.#tracker = new RecommendationTracker({ events: new EventReporter(connection) }, { user_id: userId });
       this.#tracker.observeList(list, this.#root.querySelectorAll("li"));

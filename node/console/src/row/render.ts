@@ -8,9 +8,9 @@ import { CURRENCY_ATTRIBUTES, LINK_ATTRIBUTES, PICTURE_ATTRIBUTES } from "./attr
 type ListedItem = RecommendResponse["items"][number];
 
 /** Returns a section with one `li` for each item. The options and the language are those of `host`. */
-export function renderRow(items: ListedItem[], host: HTMLElement): HTMLElement {
+export function renderRow({ items, source_item }: RecommendResponse, host: HTMLElement): HTMLElement {
   const section = createPart("section", "row");
-  const { heading } = host.dataset;
+  const heading = fillHeading(host.dataset.heading ?? "", source_item);
   section.setAttribute("aria-label", heading || "Recommendations");
   if (heading) {
     section.append(createPart("h2", "heading", heading));
@@ -36,6 +36,14 @@ export function renderRow(items: ListedItem[], host: HTMLElement): HTMLElement {
   return section;
 }
 
+/** Replaces `{title}` by that of the list's source item. A fallback has none, and gets no such heading. */
+function fillHeading(template: string, source: RecommendResponse["source_item"]): string {
+  if (!template.includes("{title}")) {
+    return template;
+  }
+  return source ? template.split("{title}").join(source.title?.trim() || String(source.item_id)) : "";
+}
+
 function renderCard(item: ListedItem, host: HTMLElement): HTMLElement {
   const card = createPart("a", "link", createPart("span", "title", item.item?.title?.trim() || item.id));
   const href = findUrl(item, LINK_ATTRIBUTES) ?? fillLinkTemplate(host.dataset.link ?? "", item);
@@ -48,6 +56,9 @@ function renderCard(item: ListedItem, host: HTMLElement): HTMLElement {
       card.scrollIntoView({ block: "nearest", inline: "nearest" });
     }
   });
+  if (item.progress != null) {
+    card.appendChild(createPart("progress", "progress")).value = item.progress;
+  }
   if (readAttribute(item, "price") !== "") {
     card.append(renderPrice(item, host));
   }

@@ -3,7 +3,7 @@
 //! A visitor who is merged into an enrolled account was randomised separately, and so stays a unit of the experiment.
 //! That unit keeps what the visitor did, and what is bought in the rest of the visit. All else is the account's.
 
-use crate::sales::{NetSale, SalesEvent};
+use crate::sales::SalesEvent;
 use docent_types::experiment::{Enrollment, EnrollmentMerge};
 use docent_types::visit::VISIT_TIMEOUT_MS;
 
@@ -20,10 +20,11 @@ impl ExperimentUnits<'_> {
         self.find_visitor(click, |_, merge| click.timestamp_ms <= merge.merged_ms).unwrap_or(ACCOUNT)
     }
 
-    /// Returns the index of the enrollment in whose total a sale counts. A visit goes on after its merge, because people
-    /// log in to pay, but a click on one of the account's lists ends it.
-    pub(super) fn of_sale(self, sale: &NetSale, events: &[SalesEvent]) -> usize {
-        let purchase = &events[sale.index];
+    /// Returns the index of the enrollment in whose total the sale or the goal at `index` counts, which is credited to
+    /// `click`. A visit goes on after its merge, because people log in to pay, but a click on one of the account's lists
+    /// ends it.
+    pub(super) fn of_outcome(self, index: usize, click: Option<usize>, events: &[SalesEvent]) -> usize {
+        let purchase = &events[index];
         let is_in_visit = |visitor: &Enrollment, merge: EnrollmentMerge| {
             let time_ms = purchase.timestamp_ms;
             let is_later_click = |event: &SalesEvent| {
@@ -35,7 +36,7 @@ impl ExperimentUnits<'_> {
             (visitor.enrolled_ms..=merge.merged_ms.saturating_add(VISIT_TIMEOUT_MS)).contains(&time_ms)
                 && (time_ms <= merge.merged_ms || !events.iter().any(is_later_click))
         };
-        let by_click = sale.click.map(|click| self.of_click(&events[click]));
+        let by_click = click.map(|click| self.of_click(&events[click]));
         let by_click =
             by_click.filter(|unit| self.0[*unit].merge.is_none_or(|merge| purchase.log_index > merge.log_index));
         self.find_visitor(purchase, is_in_visit).or(by_click).unwrap_or(ACCOUNT)

@@ -149,6 +149,8 @@ impl Customer {
     /// Returns the number and the revenue of the purchases that an experiment with the default rules credits.
     pub(crate) fn experiment(&self) -> (i64, f64) {
         let attribution = AttributionRules {
+            goal_type: None,
+            is_goal_value: false,
             window_hours: DEFAULT_ATTRIBUTION_WINDOW_HOURS,
             purchase_types: self.schema.purchase_types(),
             refund_types: DEFAULT_REFUND_TYPES.map(str::to_owned).into(),

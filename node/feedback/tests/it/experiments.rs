@@ -27,6 +27,8 @@ const ROW: usize = 1;
 
 fn rules() -> AttributionRules {
     AttributionRules {
+        goal_type: None,
+        is_goal_value: false,
         window_hours: 24,
         purchase_types: vec!["purchase".to_owned()],
         refund_types: vec!["refund".to_owned()],

@@ -58,7 +58,7 @@ impl<'a> ExperimentHandlers<'a> {
     /// taken, if a running experiment overlaps, or if a version cannot serve.
     pub fn start_experiment(self, request: StartExperimentRequest) -> BoxFuture<'a, Result<Experiment>> {
         let work = async move {
-            let definition = request.into_definition(&self.gateway.collection())?;
+            let definition = self.to_definition(request)?;
             let name = definition.name.clone();
             self.change_experiment(ExperimentChange::Start { definition, now_ms: self.gateway.clock().now_ms() })
                 .await?;
@@ -74,7 +74,7 @@ impl<'a> ExperimentHandlers<'a> {
     /// `Invalid`, naming the field; `NotFound` for an unknown scenario; `Unavailable` if a shard is missing.
     pub fn plan_experiment(self, request: StartExperimentRequest) -> BoxFuture<'a, Result<ExperimentPlan>> {
         let work = async move {
-            let definition = request.into_definition(&self.gateway.collection())?;
+            let definition = self.to_definition(request)?;
             // The scenarios choose the metric, so a misspelt one would give the plan of another experiment.
             for name in definition.arms.iter().flat_map(|arm| &arm.scenario).chain(&definition.scenario) {
                 find_scenario(&self.gateway.collection(), name)?;
@@ -83,6 +83,11 @@ impl<'a> ExperimentHandlers<'a> {
             Ok(ExperimentPlan::new(&self.gateway.collection(), &definition, &sample))
         };
         self.gateway.admit(Operation::PlanExperiment, work)
+    }
+
+    fn to_definition(self, request: StartExperimentRequest) -> Result<docent_types::experiment::ExperimentDefinition> {
+        let can_count_goal = self.gateway.newest_metadata().supports(Feature::GoalCounts);
+        request.into_definition(&self.gateway.collection(), can_count_goal)
     }
 
     async fn sample_traffic(self, request: &CountRequest) -> Result<TrafficSample> {
@@ -417,8 +422,9 @@ fn publish_gauges(experiment: &Experiment, labels: &[(&'static str, String)]) {
         let arm_labels = [labels, &[("arm", arm.name.clone())]].concat();
         metrics::gauge!("docent_experiment_users", &arm_labels).set(arm.users as f64);
         for metric in ExperimentMetric::ALL {
+            let Some(figures) = arm.metric(metric) else { continue };
             let labels = [&arm_labels[..], &[("metric", metric.name().to_owned())]].concat();
-            metrics::gauge!("docent_experiment_per_user", &labels).set(arm.metric(metric).per_user);
+            metrics::gauge!("docent_experiment_per_user", &labels).set(figures.per_user);
         }
     }
 }

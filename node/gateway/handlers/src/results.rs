@@ -16,12 +16,13 @@ use docent_runtime::threads::block_in_place_if;
 use docent_types::collection::CollectionState;
 use docent_types::currency::CurrencyCode;
 use docent_types::experiment::DEFAULT_REFUND_TYPES;
-use docent_types::goal::ATTRIBUTION_WINDOW_MS;
+use docent_types::goal::{ATTRIBUTION_WINDOW_MS, DeclaredGoal};
 use docent_types::legacy::mixed_results::mixed_currency;
 use docent_types::results::{
     ListOrigin, OriginId, REVENUE_SCALE, ResultCounts, ResultKey, ResultsQuery, ShardResults, day_of, day_start_ms,
 };
 use docent_types::schema::Schema;
+use docent_types::upgrade::Feature;
 use docent_types::{Error, Keyspace, Result, ShardId};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,12 +59,14 @@ impl<'a> ResultsHandlers<'a> {
             let deadline = Deadline::after(REPORT_TIMEOUT);
             let outcomes = retry_after_splits(|| self.read_shards(&query, deadline)).await?;
             let collection = self.gateway.collection();
+            let counts_goals = self.gateway.newest_metadata().supports(Feature::GoalCounts);
+            let goal = collection.schema.counted_goal().filter(|_| counts_goals);
             Ok(block_in_place_if(query.by_item, || {
                 let mut builder = ReportBuilder::new(&query, &collection);
                 for outcome in outcomes {
                     builder.add_shard(outcome);
                 }
-                builder.finish(&request, &collection.schema, now_ms)
+                builder.finish(&request, goal, now_ms)
             }))
         };
         self.gateway.admit(Operation::GetResults, work)
@@ -186,12 +189,15 @@ impl<'a> ReportBuilder<'a> {
         }
     }
 
-    fn finish(mut self, request: &ResultsRequest, schema: &Schema, now_ms: i64) -> ResultsReport {
+    fn finish(mut self, request: &ResultsRequest, goal: Option<DeclaredGoal<'_>>, now_ms: i64) -> ResultsReport {
         let query = self.query;
+        let schema = &self.collection.schema;
+        let has_orders =
+            [OriginId::SHOP, OriginId::UNCOUNTED].iter().any(|origin| self.in_period(*origin).purchases != 0);
         let currencies = ReportCurrencies::new(schema, &self.shop);
         // Advice about absent events would be wrong while a shard is missing.
         if self.warnings.is_empty() {
-            self.warn_about_events(request.scenario.as_deref(), currencies.sum(&self.total));
+            self.warn_about_events(request.scenario.as_deref(), goal, currencies.sum(&self.total));
         }
         self.warn_about_counts();
         self.warn_about_currencies(&currencies);
@@ -224,7 +230,9 @@ impl<'a> ReportBuilder<'a> {
             currency: currencies.main.or(only_mixed_currency).map(|code| code.to_string()),
             converted_currencies: currencies.other_codes(true),
             unconverted_currencies: currencies.other_codes(false),
-            attribution: describe_attribution(schema),
+            attribution: describe_attribution(schema, goal, has_orders),
+            goal: goal.map(DeclaredGoal::name),
+            has_orders,
             warnings: self.warnings,
         }
     }
@@ -298,7 +306,7 @@ impl<'a> ReportBuilder<'a> {
         self.warnings.insert(0, ResultsWarning { kind: "mixed_currencies".to_owned(), message });
     }
 
-    fn warn_about_events(&mut self, scenario: Option<&str>, total: ResultCounts) {
+    fn warn_about_events(&mut self, scenario: Option<&str>, goal: Option<DeclaredGoal<'_>>, total: ResultCounts) {
         if let Some(name) = scenario
             && !self.origins.values().any(|origin| origin.scenario.as_deref() == scenario)
         {
@@ -310,8 +318,20 @@ impl<'a> ReportBuilder<'a> {
         if total.lists > 0 && total.clicks == 0 {
             self.warn("no_clicks", "no clicks were reported; send them with their list's recommendation_id");
         }
-        if self.in_period(OriginId::SHOP).purchases == 0 {
-            self.warn("no_purchases", "the period has no purchases; send them from your backend, with their value");
+        let site = self.in_period(OriginId::SHOP);
+        match goal {
+            Some(goal) if site.goal == 0 => {
+                self.warn(
+                    "no_goal_events",
+                    format!("the period has no event that counts for the goal {}", goal.name()),
+                );
+            }
+            None if site.purchases == 0 => {
+                let message = "the period has no outcome beyond clicks; send purchases from your backend, with their \
+                               value, or name your own goal in the schema";
+                self.warn("no_purchases", message);
+            }
+            _ => {}
         }
         let unpriced_count = self.in_period(OriginId::UNPRICED).purchases;
         if unpriced_count > 0 {
@@ -355,30 +375,44 @@ fn unlabelled_row(row: &CountsByCurrency, shop: &CountsByCurrency, currencies: &
         shop_orders: shop.orders,
         shop_revenue: shop.revenue as f64 / REVENUE_SCALE,
         by_currency,
+        goal: counts.goal as f64 / REVENUE_SCALE,
+        site_goal: shop.goal as f64 / REVENUE_SCALE,
         ..ResultRow::default()
     }
 }
 
-fn describe_attribution(schema: &Schema) -> Vec<String> {
-    let mut purchase_types = schema.purchase_types();
-    purchase_types.retain(|name| schema.is_purchase(name));
-    let purchase_types = purchase_types.join(", ");
-    let refund_types = DEFAULT_REFUND_TYPES.join(", ");
+fn describe_attribution(schema: &Schema, goal: Option<DeclaredGoal<'_>>, has_orders: bool) -> Vec<String> {
     let window_days = day_of(ATTRIBUTION_WINDOW_MS);
-    vec![
-        format!(
-            "A purchase ({purchase_types}) is credited to the list in which the same user last clicked that product, \
-             within {window_days} days."
-        ),
-        format!("A refund ({refund_types}) is deducted on the day of its purchase, if that is still stored."),
-        "Some of these purchases would have happened anyway. Only an experiment shows how much more was sold.".into(),
-        "Visitors who send no events, such as those without consent, count only in the number of lists.".into(),
-        "Lists are counted about a second late, and a node that crashes loses those that it has not stored.".into(),
+    let mut sentences = Vec::new();
+    if let Some(DeclaredGoal { event_type, is_value }) = goal {
+        let amount = if is_value { "Its value is added up." } else { "It counts once for each user, item and day." };
+        sentences.push(format!(
+            "An event of the type {event_type} is credited to the list in which the same user last clicked that item, \
+             within {window_days} days. {amount}"
+        ));
+    }
+    if has_orders {
+        let mut purchase_types = schema.purchase_types();
+        purchase_types.retain(|name| schema.is_purchase(name));
+        sentences.push(format!(
+            "A purchase ({}) is credited to the list in which the same user last clicked that product, within \
+             {window_days} days.",
+            purchase_types.join(", ")
+        ));
+        let refund_types = DEFAULT_REFUND_TYPES.join(", ");
+        sentences.push(format!(
+            "A refund ({refund_types}) is deducted on the day of its purchase, if that is still stored."
+        ));
+    }
+    let for_all_sites = [
+        "Some of this would have happened anyway. Only an experiment shows how much a list adds.",
+        "Visitors who send no events, such as those without consent, count only in the number of lists.",
+        "Lists are counted about a second late, and a node that crashes loses those that it has not stored.",
         "Past figures outlive expired events and erased users, unless a history is very long. They lose events that \
          are deleted one by one, undone imports, a user's oldest events beyond the quota for browsers, and after a \
-         restore the users who were erased since the backup."
-            .into(),
-        "Changing event types, or deleting or regrouping variants, can change which past purchases are credited."
-            .into(),
-    ]
+         restore the users who were erased since the backup.",
+        "Changing event types or the goal, or deleting or regrouping variants, can change what is credited in the past.",
+    ];
+    sentences.extend(for_all_sites.map(str::to_owned));
+    sentences
 }

@@ -103,6 +103,13 @@ impl<'a> ScenarioHandlers<'a> {
 
     fn validate_scenario(self, rules: &BusinessRules, context: ParseContext<'_>, is_restore: bool) -> Result<()> {
         let mut compiled = CompiledRules::new(rules, &BusinessRules::default(), context)?;
+        for kind in rules.list.iter().chain(&rules.fallback) {
+            if let Some(feature) = kind.required_feature() {
+                self.gateway
+                    .newest_metadata()
+                    .require_format(feature.format(), &format!("the list {}", kind.name()))?;
+            }
+        }
         self.check_origin_pseudonyms(rules)?;
         if is_restore {
             return Ok(());

@@ -11,7 +11,8 @@ use docent_gateway::identity::principal::Principal;
 use docent_pipeline::session::SessionToken;
 use docent_runtime::Deadline;
 use docent_types::Result;
-use docent_types::api_key::REASON_ATTRIBUTE;
+use docent_types::api_key::{REASON_ATTRIBUTE, TEXT_ATTRIBUTE};
+use docent_types::limits::MAX_ROWS;
 use docent_types::query::{QuerySubject, RecommendRequest, RecommendResponse};
 use docent_types::request_options::REQUEST_OPTIONS;
 use docent_types::rules::BusinessRules;
@@ -39,9 +40,12 @@ impl RecommendHandlers<'_> {
         // This names every field, so that a new one does not compile until someone decides whether browsers may set it.
         let RecommendRequest {
             subject,
+            // The pipeline checks that the key lists the attribute.
+            values,
             viewer: _,
             page_item_id: _,
             product_stand_ins: _,
+            used_source_ids: _,
             // The pipeline removes those on items that a browser may not know of.
             pending_events: _,
             user_vector,
@@ -70,18 +74,26 @@ impl RecommendHandlers<'_> {
         }
         refuse_server_field("draft", draft_scenario.is_some())?;
         // A choice of types would let a browser list any part of the user's history.
-        refuse_server_field("event_types", matches!(subject, QuerySubject::BuyAgain(_, Some(_))))?;
+        let has_history_types = matches!(subject, QuerySubject::History(history) if history.event_types.is_some());
+        refuse_server_field("event_types", has_history_types || matches!(subject, QuerySubject::BuyAgain(_, Some(_))))?;
         // The scores for chosen vectors would reveal the imported model.
         refuse_server_field("user_vector", user_vector.is_some())?;
         if *explain && !key.scope.allows_attribute(REASON_ATTRIBUTE) {
             let message = format!("a browser may set explain only if its key lists the attribute {REASON_ATTRIBUTE}");
             return Err(permission_denied("explain", message));
         }
+        // A text also matches the words and tags of private attributes, so its matches would reveal those.
+        if matches!(subject, QuerySubject::Text(_)) && !key.scope.allows_attribute(TEXT_ATTRIBUTE) {
+            let message = format!("a browser may send text only if its key lists the attribute {TEXT_ATTRIBUTE}");
+            return Err(permission_denied("text", message));
+        }
         refuse_server_field("features", *features)?;
         refuse_server_field("profile", *profile)?;
         refuse_server_field("deadline_ms", *deadline_ms != 0)?;
 
         check_browser_limit("n", rules.n.unwrap_or(0) as usize, MAX_BROWSER_ITEMS)?;
+        let items_per_value = values.as_ref().map_or(0, |values| values.items_per_value as usize);
+        check_browser_limit("values.items_per_value", items_per_value, MAX_BROWSER_ITEMS / MAX_ROWS)?;
         check_browser_limit("candidates", candidates.as_ref().map_or(0, Vec::len), MAX_BROWSER_ITEMS)?;
         check_browser_limit("exclude_ids", exclude_ids.len(), MAX_BROWSER_EXCLUDED_ITEMS)
     }
@@ -121,7 +133,7 @@ impl RecommendHandlers<'_> {
         response.warnings.clear();
         // Log positions would show how many writes a shard receives, and whether it stored an event.
         response.session = SessionToken::parse(Some(&response.session))?.without_log_position().encode();
-        for recommended in &mut response.items {
+        for recommended in response.all_items_mut() {
             // Of an explanation, a page gets only the main reason. A factor could be a private value such as a margin.
             recommended.reasons.clear();
             recommended.formula_factor = None;

@@ -4,8 +4,10 @@ use crate::RecommendHandlers;
 use docent_api::operations::Operation;
 use docent_gateway::data::export::{ExportReadPoint, PageStream, ShardExporter, unexpected_page_error};
 use docent_gateway::data::users::UserAccess;
+use docent_pipeline::ResponseDetail;
 use docent_proto::internal::shard::{ExportKind, ExportPage};
 use docent_types::query::{Degradation, ItemSource, QuerySubject, RecommendRequest, RecommendResponse};
+use docent_types::results::ListOrigin;
 use docent_types::rules::BusinessRules;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, UserId};
 use futures::future::BoxFuture;
@@ -17,6 +19,8 @@ use std::sync::Arc;
 const MAX_WARNINGS_PER_PAGE: usize = 10;
 /// Number of users in one page of recommendations.
 const USERS_PER_PAGE: usize = 256;
+/// The same with titles, which can make a list a hundred times as long.
+const USERS_PER_DETAILED_PAGE: usize = 16;
 /// Deadline for one user's recommendations in an export. It is generous, because no end user is waiting.
 const RECOMMEND_DEADLINE_MS: u32 = 30_000;
 
@@ -25,17 +29,27 @@ const RECOMMEND_DEADLINE_MS: u32 = 30_000;
 pub struct RecommendationPage {
     /// The model version that ranked the items.
     pub version: u64,
-    /// Each user's items, best first.
-    pub users: Vec<(UserId, Vec<ItemId>)>,
+    pub users: Vec<UserList>,
     /// The first few distinct warnings about the lists, including those of users who were skipped.
     pub warnings: Vec<String>,
 }
 
 /// One user's list in an export of recommendations.
+#[derive(Clone, Debug, PartialEq)]
+pub struct UserList {
+    pub user_id: UserId,
+    /// Best first.
+    pub item_ids: Vec<ItemId>,
+    /// With details: the title of each item, which is empty for an item without one.
+    pub titles: Vec<String>,
+    /// With details: the id that credits clicks to this list.
+    pub recommendation_id: Option<String>,
+}
+
+/// What an export has found for one user.
 struct ExportedList {
-    user_id: UserId,
-    is_skipped: bool,
-    item_ids: Vec<ItemId>,
+    /// `None` if the user is skipped.
+    list: Option<UserList>,
     warnings: Vec<String>,
 }
 
@@ -48,9 +62,7 @@ impl RecommendationPage {
                     page.warnings.push(warning);
                 }
             }
-            if !list.is_skipped {
-                page.users.push((list.user_id, list.item_ids));
-            }
+            page.users.extend(list.list);
         }
         page
     }
@@ -59,7 +71,7 @@ impl RecommendationPage {
 impl<'a> RecommendHandlers<'a> {
     /// Streams every user's list under `rules` and a scenario, ordered by shard and pseudonym. Users without events
     /// get the list of a new visitor. A user is skipped after an opt-out or an erasure, or if the list is empty. So is
-    /// an anonymous visitor without a personal list, whom no mail can reach.
+    /// an anonymous visitor without a personal list, whom no mail can reach. Lists `with_details` count in the results.
     ///
     /// # Errors
     /// `Invalid` for the rules; `NotFound` if no model is live or the scenario is unknown. The stream ends with
@@ -68,6 +80,7 @@ impl<'a> RecommendHandlers<'a> {
         self,
         rules: BusinessRules,
         scenario: Option<String>,
+        with_details: bool,
     ) -> BoxFuture<'a, Result<PageStream<RecommendationPage>>> {
         Box::pin(async move {
             let version = self.gateway.live_version()?;
@@ -95,13 +108,13 @@ impl<'a> RecommendHandlers<'a> {
                 let template = template.clone();
                 async move {
                     RecommendHandlers::new(&gateway)
-                        .recommend_for_export(user_id?, &template, version, scenario_revision)
+                        .recommend_for_export(user_id?, &template, version, scenario_revision, with_details)
                         .await
                 }
             });
             let pages = requests
                 .buffered(self.gateway.settings().export_concurrency.clamp(1, 256))
-                .try_chunks(USERS_PER_PAGE)
+                .try_chunks(if with_details { USERS_PER_DETAILED_PAGE } else { USERS_PER_PAGE })
                 .map_err(|TryChunksError(_partial_page, error)| error)
                 .map_ok(move |lists| RecommendationPage::from_lists(version, lists));
             Ok(pages.boxed())
@@ -115,9 +128,11 @@ impl<'a> RecommendHandlers<'a> {
         template: &RecommendRequest,
         version: u64,
         scenario_revision: Option<u64>,
+        with_details: bool,
     ) -> Result<ExportedList> {
         let request = RecommendRequest { subject: QuerySubject::User(user_id.clone()), ..template.clone() };
-        let response = self.recommend_ids(&request).await?;
+        let detail = if with_details { ResponseDetail::DetailedExport } else { ResponseDetail::IdsOnly };
+        let response = self.recommend_admitted(&request, detail).await?;
         if response.model.version != version {
             let message = format!(
                 "version {} went live during the export of version {version}; export again",
@@ -131,12 +146,28 @@ impl<'a> RecommendHandlers<'a> {
         check_complete(&response)?;
         let is_personalized = response.items.iter().any(|item| item.source == ItemSource::Model);
         let is_unknown_visitor = !is_personalized && UserAccess::new(self.gateway).is_anonymous_visitor(&user_id)?;
-        Ok(ExportedList {
+        if !response.is_for_consenting_user || response.items.is_empty() || is_unknown_visitor {
+            return Ok(ExportedList { list: None, warnings: response.warnings });
+        }
+
+        let mut list = UserList {
             user_id: self.gateway.id_translator().present_user_id(&user_id)?,
-            is_skipped: !response.is_for_consenting_user || response.items.is_empty() || is_unknown_visitor,
-            item_ids: response.items.into_iter().map(|item| item.item_id).collect(),
-            warnings: response.warnings,
-        })
+            item_ids: response.items.iter().map(|item| item.item_id.clone()).collect(),
+            titles: Vec::new(),
+            recommendation_id: None,
+        };
+        if with_details {
+            for recommended in response.items {
+                let Some(item) = recommended.item else {
+                    return Err(Error::new(ErrorKind::Unavailable, "an item's title could not be read; export again"));
+                };
+                list.titles.push(item.title.unwrap_or_default());
+            }
+            list.recommendation_id = Some(response.recommendation_id);
+            let origin = ListOrigin { scenario: request.scenario, list: request.subject.result_name().to_owned() };
+            self.gateway.served_lists().record(self.gateway.collection().id, origin, self.gateway.clock().now_ms());
+        }
+        Ok(ExportedList { list: Some(list), warnings: response.warnings })
     }
 }
 

@@ -69,7 +69,11 @@ impl<'a> RecommendHandlers<'a> {
     pub fn recommend(self, request: RecommendRequest) -> BoxFuture<'a, Result<RecommendResponse>> {
         Box::pin(async move {
             let operation = match &request.subject {
-                QuerySubject::User(_) | QuerySubject::Basket(..) => Operation::Recommend,
+                QuerySubject::User(_)
+                | QuerySubject::Basket(..)
+                | QuerySubject::History(_)
+                | QuerySubject::Text(_)
+                | QuerySubject::Latest { .. } => Operation::Recommend,
                 QuerySubject::BoughtTogether(_) => Operation::BoughtTogether,
                 QuerySubject::BuyAgain(..) => Operation::BuyAgain,
                 QuerySubject::Similar(_) => Operation::Similar,
@@ -93,7 +97,7 @@ impl<'a> RecommendHandlers<'a> {
                 self.repeat_if_split(&backend, result, &request, ResponseDetail::Full, deadline).await
             };
             let mut response = self.redact_for_browser(self.gateway.admit_within(operation, deadline, work).await)?;
-            ids.present_recommended_items(&mut response.items);
+            ids.present_recommended_items(response.all_items_mut());
             count_list(operation, &response);
             traces::record(Attribute::ModelVersion(response.model.version));
             traces::record(Attribute::MissingShards(response.coverage.asked - response.coverage.answered));
@@ -149,7 +153,7 @@ impl<'a> RecommendHandlers<'a> {
             let mut results: Vec<Result<RecommendResponse>> =
                 self.gateway.admit_within(Operation::RecommendBatch, deadline, work).await?;
             for response in results.iter_mut().flatten() {
-                ids.present_recommended_items(&mut response.items);
+                ids.present_recommended_items(response.all_items_mut());
                 count_list(Operation::RecommendBatch, response);
             }
             Ok(results)
@@ -211,20 +215,21 @@ impl<'a> RecommendHandlers<'a> {
         if self.gateway.principal().is_browser() {
             return Ok(());
         }
-        let has_stored_history = matches!(request.subject, QuerySubject::User(_) | QuerySubject::BuyAgain(..));
+        let has_stored_history =
+            matches!(request.subject, QuerySubject::User(_) | QuerySubject::BuyAgain(..) | QuerySubject::History(_));
         if request.features || (request.explain && has_stored_history) {
             self.gateway.principal().authorize(Operation::GetReasons)?;
         }
         Ok(())
     }
 
-    /// Returns a list without item metadata, for an export that has passed admission and has stored pseudonyms.
-    async fn recommend_ids(self, request: &RecommendRequest) -> Result<RecommendResponse> {
+    /// Returns a list for an export that has passed admission and has stored pseudonyms.
+    async fn recommend_admitted(self, request: &RecommendRequest, detail: ResponseDetail) -> Result<RecommendResponse> {
         let deadline = self.gateway.query_deadline(request.deadline_ms);
         let backend = self.backend_for_requests(&[request], deadline).await?;
-        let context = QueryContext::new(&backend, request, ResponseDetail::IdsOnly, deadline)?;
+        let context = QueryContext::new(&backend, request, detail, deadline)?;
         let result = docent_pipeline::recommend(&context).await;
-        self.repeat_if_split(&backend, result, request, ResponseDetail::IdsOnly, deadline).await
+        self.repeat_if_split(&backend, result, request, detail, deadline).await
     }
 
     /// Compiles a request's rules without running it. Returns the revision of its scenario, if it names one.

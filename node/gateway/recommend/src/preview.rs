@@ -42,7 +42,7 @@ impl<'a> RecommendHandlers<'a> {
                 }
             };
             let mut response = self.gateway.admit(Operation::PreviewRecommendations, work).await?;
-            ids.present_recommended_items(&mut response.items);
+            ids.present_recommended_items(response.all_items_mut());
             Ok(response)
         })
     }

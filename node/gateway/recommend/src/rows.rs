@@ -72,7 +72,7 @@ impl<'a> RecommendHandlers<'a> {
             };
             let mut results = self.gateway.admit_within(Operation::RecommendRows, deadline, work).await?;
             for response in results.iter_mut().flatten() {
-                ids.present_recommended_items(&mut response.items);
+                ids.present_recommended_items(response.all_items_mut());
                 count_list(Operation::RecommendRows, response);
             }
             Ok(results)
@@ -89,6 +89,8 @@ impl<'a> RecommendHandlers<'a> {
     ) -> Result<RecommendResponse> {
         let shown_items = earlier_rows.iter().flatten().flat_map(|response| &response.items);
         row.exclude_ids.extend(shown_items.map(|item| item.item_id.clone()));
+        let source_items = earlier_rows.iter().flatten().flat_map(|response| &response.source_item);
+        row.used_source_ids.extend(source_items.map(|item| item.item_id.clone()));
 
         let mut context = QueryContext::new(backend, &row, ResponseDetail::Full, deadline)?;
         if let Some(page_model) = page_model {

@@ -111,6 +111,10 @@ pub(crate) fn reroute(view: &MetadataView, request: &ShardRequest) -> Option<(Sh
             let owner = view.user_shard(&purchases.user_id).ok()?;
             (&mut purchases.shard, owner)
         }
+        ShardRequest::ListRecentItems(list) => {
+            let owner = view.user_shard(&list.user_id).ok()?;
+            (&mut list.shard, owner)
+        }
         ShardRequest::ReadHistoryItems(read) => {
             let owner = view.user_shard(&read.user_id).ok()?;
             (&mut read.shard, owner)

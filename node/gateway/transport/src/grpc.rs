@@ -769,7 +769,7 @@ impl Docent for GrpcService {
             .gateway
             .with_pseudonyms(request.pseudonymous)
             .recommendations()
-            .export_recommendations(rules, scenario)
+            .export_recommendations(rules, scenario, request.details)
             .await;
         to_grpc_stream(result, convert::encode_recommendation_page)
     }

@@ -27,6 +27,7 @@ fn candidates_in(categories: &str) -> (Vec<RecommendedItem>, ItemSimilarity) {
             features: Vec::new(),
             formula_factor: None,
             probability: None,
+            progress: None,
         })
         .collect();
     let items = candidates.iter().flat_map(|candidate| &candidate.item);

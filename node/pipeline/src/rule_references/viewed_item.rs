@@ -60,9 +60,13 @@ fn viewed_item_id(context: &QueryContext<'_, impl PipelineBackend>) -> Option<It
         QuerySubject::Similar(item_id) => Some(item_id.clone()),
         QuerySubject::BoughtTogether(cart) => cart.last().cloned(),
         QuerySubject::Basket(events, _) => basket::newest_likes(events, context.schema(), 1).pop(),
-        QuerySubject::User(_) | QuerySubject::BuyAgain(..) | QuerySubject::Popular(_) | QuerySubject::Onboarding(_) => {
-            None
-        }
+        QuerySubject::User(_)
+        | QuerySubject::BuyAgain(..)
+        | QuerySubject::History(_)
+        | QuerySubject::Text(_)
+        | QuerySubject::Latest { .. }
+        | QuerySubject::Popular(_)
+        | QuerySubject::Onboarding(_) => None,
     }
 }
 

@@ -1,12 +1,14 @@
-//! Stage: turns the subject of a request (a user, a basket, items or popularity) into candidate channels, and collects
-//! the items that retrieval must skip.
+//! Stage: turns the subject of a request (a user, a basket, items, a text or popularity) into candidate channels,
+//! and collects the items that retrieval must skip.
 
 mod bought_together;
 mod buy_again;
+pub(crate) mod history_lists;
 mod named_products;
 mod personal_search;
 mod personalized_similar;
 mod series;
+mod text;
 mod variant_context;
 
 use crate::backend::{PipelineBackend, read_one_shard};
@@ -25,14 +27,17 @@ use docent_proto::internal::shard::{
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_rules::rules::CompiledRules;
 use docent_types::anonymity::{NO_ANONYMITY_THRESHOLD, SimilarityEvidence};
+use docent_types::history_list::HistoryList;
 use docent_types::product::VariantsByProduct;
-use docent_types::query::{BasketEvent, ItemSource, PopularityScope, QuerySubject, WindowScore, parse_window_hours};
+use docent_types::query::{
+    BasketEvent, ItemSource, PopularityScope, QuerySubject, RecommendedItem, WindowScore, parse_window_hours,
+};
 use docent_types::store_row::STORE_CODE;
 use docent_types::variant_fit::VariantContext;
-use docent_types::{ErrorKind, ItemId, Result, ShardId};
+use docent_types::{Error, ErrorKind, ItemId, Result, ShardId};
 use personal_search::PersonalSearch;
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The pause before a shard is called again after all of its replicas have failed.
@@ -57,11 +62,15 @@ pub(crate) struct PreparedQuery {
     /// The two rankings that the channel combines, if the request has `candidate_scores`.
     pub(crate) personal_search: Option<Box<PersonalSearch>>,
     pub(crate) excluded: ExcludedItems,
-    /// Limits a list of items to buy again to the user's purchases, and a personal list to the parts of series that the
-    /// user has reached. It also applies to pinned items.
+    /// Limits a list of the user's own items to those, the latest items to their category, and a personal list to the
+    /// parts of series that the user has reached. It also applies to pinned items.
     pub(crate) subject_filter: ItemFilter,
     /// The history items that re-rankers compare candidates with. Empty unless a re-ranker needs them.
     pub(crate) history_sample: Vec<ItemId>,
+    /// For `because_you_viewed`: the item to which the others are similar.
+    pub(crate) source_item: Option<Box<RecommendedItem>>,
+    /// For a list of the user's own items: the share that they have reached of each.
+    pub(crate) progress: BTreeMap<ItemId, f32>,
 }
 
 /// A source of candidates.
@@ -171,8 +180,9 @@ pub(crate) async fn build_query(
     }
     warn_about_undeclared_event_types(context, &context.request.pending_events, report);
     let include_seen = context.rules.options.include_seen == Some(true);
-    // A purchase hides its item from every other list.
-    if !matches!(request.subject, QuerySubject::BuyAgain(..)) {
+    // The events that put an item into these lists may hide it from every other.
+    let lists_own_items = matches!(request.subject, QuerySubject::BuyAgain(..)) || context.lists_own_history();
+    if !lists_own_items {
         excluded.set_seen(backend, &history.seen);
         let pending_events = user.usable_pending_events(request);
         excluded.add(
@@ -191,6 +201,8 @@ pub(crate) async fn build_query(
     let user_source = history.model_query.filter(|_| history.can_personalize).map(model_source);
     let mut subject_filter = series::series_filter(context, &user, report).await;
     let mut purchases_channel = None;
+    let mut source_item = None;
+    let mut progress = BTreeMap::new();
     let (retrieval_source, item_source) = match &request.subject {
         QuerySubject::User(_) => {
             if user_source.is_some() {
@@ -199,6 +211,7 @@ pub(crate) async fn build_query(
             (user_source.clone(), ItemSource::Model)
         }
         QuerySubject::BuyAgain(_, event_types) => {
+            check_event_types(context, event_types.as_deref())?;
             let purchases = buy_again::read_purchases(context, &user, event_types.as_deref(), report).await?;
             subject_filter = ItemFilter::from_item_ids(purchases.items.iter().map(|item| &item.item_id));
             if !purchases.items.is_empty() {
@@ -207,6 +220,32 @@ pub(crate) async fn build_query(
             }
             let is_ranked_by_model = purchases.does_model_rank_repeats && purchases_channel.is_some();
             (user_source.clone().filter(|_| is_ranked_by_model), ItemSource::Model)
+        }
+        QuerySubject::History(subject) => {
+            let event_types = subject.event_types.as_deref();
+            check_event_types(context, event_types)?;
+            let recent =
+                Box::pin(history_lists::read_recent(context, &user, subject.list, event_types, report)).await?;
+            let recent_ids = recent.iter().map(|item| &item.item_id);
+            if subject.list == HistoryList::Liked {
+                let source = Box::pin(history_lists::choose_source(context, &user, &recent, report)).await?;
+                let (item, model_query) = source.map(|source| (source.item, source.similar_query)).unzip();
+                excluded.add(backend, item.iter().map(|item| item.item_id.clone()))?;
+                excluded.add(backend, recent_ids.filter(|_| !include_seen).cloned())?;
+                source_item = item.map(Box::new);
+                (model_query.map(model_source), ItemSource::Similar)
+            } else {
+                subject_filter = ItemFilter::from_item_ids(recent_ids.clone());
+                progress.extend(recent.iter().filter_map(|item| Some((item.item_id.clone(), item.progress?))));
+                ((!recent.is_empty()).then(|| history_lists::in_given_order(recent_ids)), ItemSource::History)
+            }
+        }
+        QuerySubject::Text(text) => {
+            (Box::pin(text::model_query(context, version, text, report)).await?.map(model_source), ItemSource::Search)
+        }
+        QuerySubject::Latest { category } => {
+            subject_filter = category.as_deref().map(ItemFilter::from_category).unwrap_or_default();
+            (Some(RetrievalSource::Latest { now_ms: context.now_ms }), ItemSource::Popular)
         }
         QuerySubject::BoughtTogether(cart) => {
             excluded.add(backend, cart.iter().cloned())?;
@@ -255,9 +294,9 @@ pub(crate) async fn build_query(
     }
     // This channel also supplies the purchases that the model has no score for.
     channels.extend(purchases_channel);
-    // By default only recommendations are backfilled. No popular item can be added to the items to buy again.
+    // By default only recommendations are backfilled. No popular item can be added to a user's own items.
     let is_backfilled = context.rules.options.backfill.unwrap_or(item_source == ItemSource::Model);
-    if is_backfilled && !matches!(request.subject, QuerySubject::BuyAgain(..)) {
+    if is_backfilled && !lists_own_items {
         channels.push(CandidateChannel::backfill(&request.subject, store_code));
     }
 
@@ -281,6 +320,8 @@ pub(crate) async fn build_query(
         excluded,
         subject_filter,
         history_sample,
+        source_item,
+        progress,
     };
     if let Some(attribute) = &context.schema().product_attribute {
         named_products::apply(context, attribute, &mut query).await?;
@@ -291,7 +332,12 @@ pub(crate) async fn build_query(
         // The future is boxed so that the future of any other request stays small.
         Box::pin(personal_search::apply(context, &mut query, scores, report)).await;
     }
+    if matches!(request.subject, QuerySubject::Text(_)) {
+        Box::pin(text::rank_matches(context, &mut query, user_source.as_ref(), report)).await;
+    }
     if let Some(taste) = &user_source
+        && matches!(request.subject, QuerySubject::Similar(_))
+        && context.rules.options.content_only != Some(true)
         && let Some(similar) = query.channels.first().filter(|channel| channel.item_source == ItemSource::Similar)
         && let Some(channel) =
             personalized_similar::channel(context, &query, &similar.retrieval_source, taste, report).await
@@ -300,6 +346,16 @@ pub(crate) async fn build_query(
         query.channels.insert(0, channel);
     }
     Ok(query)
+}
+
+/// Fails with `Conflict` for an event type that the schema does not declare.
+fn check_event_types(context: &QueryContext<'_, impl PipelineBackend>, event_types: Option<&[String]>) -> Result<()> {
+    if let Some(name) = event_types.into_iter().flatten().find(|name| !context.schema().types.contains_key(*name)) {
+        let message =
+            format!("the schema does not declare the event type {name}; `docent schema show` lists the types");
+        return Err(Error::new(ErrorKind::Conflict, message).with_field_prefix("event_types"));
+    }
+    Ok(())
 }
 
 /// Returns the store whose sales count for popular items. The context can name a market that has no rows of stock.
@@ -483,18 +539,35 @@ async fn fetch_similar_items_query(
     version: u64,
     item_id: &ItemId,
 ) -> Result<Option<EncodedQuery>> {
-    let backend = context.backend;
     // An unknown item is an error, whereas an item that only the model lacks has an empty list.
-    backend.find_item(item_id, None, context.partial_deadline(40)).await?;
+    context.backend.find_item(item_id, None, context.partial_deadline(40)).await?;
+    read_similar_query(context, version, item_id).await
+}
+
+/// Like [`similar_items_query`] for an item that is known to exist, and without retries.
+async fn read_similar_query(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    version: u64,
+    item_id: &ItemId,
+) -> Result<Option<EncodedQuery>> {
+    let is_content_only = context.rules.options.content_only == Some(true);
+    let evidence = if is_content_only { SimilarityEvidence::ContentOnly } else { context.similarity_evidence(version) };
+    read_item_query(context, version, ReadKind::SimilarItemsQuery { version, evidence }, item_id).await
+}
+
+/// Has the shard of `item_id` build a model query. Returns `None` if no model is live.
+async fn read_item_query(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    version: u64,
+    kind: ReadKind,
+    item_id: &ItemId,
+) -> Result<Option<EncodedQuery>> {
     if version == 0 {
         return Ok(None);
     }
-
+    let backend = context.backend;
     let shard = backend.item_shard(item_id)?;
-    let request = ShardRequest::ReadItems(ItemReadRequest {
-        kind: ReadKind::SimilarItemsQuery { version, evidence: context.similarity_evidence(version) },
-        shards: vec![(shard, vec![item_id.clone()])],
-    });
+    let request = ShardRequest::ReadItems(ItemReadRequest { kind, shards: vec![(shard, vec![item_id.clone()])] });
     let extract_results = |response| match response {
         ShardResponse::SimilarItemsQueries(results) => Some(results),
         _ => None,

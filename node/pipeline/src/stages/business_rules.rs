@@ -149,6 +149,11 @@ fn shortage_reason(context: &QueryContext<'_, impl PipelineBackend>) -> &'static
             "the model knows no other eligible item from the same orders; bought together needs orders of several \
              items, so import purchases and train again"
         }
+        QuerySubject::Latest { .. } if needs_events => {
+            "no other eligible item has a date; give the items a time in published"
+        }
+        QuerySubject::Text(_) if needs_events => "no other eligible item matches the text",
+        QuerySubject::History(_) if context.lists_own_history() => "the user has no other eligible item of this kind",
         _ => "no others are eligible",
     }
 }

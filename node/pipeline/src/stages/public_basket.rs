@@ -83,6 +83,9 @@ fn basket_ids(subject: &QuerySubject) -> BTreeSet<ItemId> {
         QuerySubject::Similar(_)
         | QuerySubject::User(_)
         | QuerySubject::BuyAgain(..)
+        | QuerySubject::History(_)
+        | QuerySubject::Text(_)
+        | QuerySubject::Latest { .. }
         | QuerySubject::Popular(_)
         | QuerySubject::Onboarding(_) => BTreeSet::new(),
     }

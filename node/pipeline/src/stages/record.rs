@@ -9,7 +9,7 @@ use crate::stages::build_query::PreparedQuery;
 use docent_runtime::traces::TraceSpan;
 use docent_types::context::{LOCATION_KEY, RequestContext};
 use docent_types::limits::MAX_STORED_ITEMS;
-use docent_types::query::RecommendedItem;
+use docent_types::query::{QuerySubject, RecommendedItem};
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
 use docent_types::results::ListOrigin;
 use docent_types::schema::attribute::parse_location;
@@ -49,7 +49,8 @@ pub(crate) fn record_recommendation(
     let origin = origin_in_results(context, items);
     let origin_id = origin.as_ref().map(ListOrigin::id);
     let recommendation_id = context.backend.next_recommendation_id(user_id, items, experiment, is_held, origin_id);
-    if let Some(origin) = origin {
+    // An export counts its lists itself, because it leaves out some users.
+    if let Some(origin) = origin.filter(|_| context.detail == ResponseDetail::Full) {
         context.backend.count_served_list(origin, context.now_ms);
     }
     if write_policy != ListWritePolicy::Never {
@@ -61,15 +62,18 @@ pub(crate) fn record_recommendation(
 /// Returns true if a browser has chosen the list's items, so that being listed proves nothing.
 fn is_chosen_by_page(context: &QueryContext<'_, impl PipelineBackend>) -> bool {
     let request = &context.request;
-    context.backend.is_browser() && (request.candidates.is_some() || request.exclude_ids.len() > MAX_SIGNED_EXCLUSIONS)
+    let names_items = request.candidates.is_some() || matches!(request.subject, QuerySubject::Text(_));
+    // A page decides what its visitor has viewed.
+    context.backend.is_browser()
+        && (names_items || context.lists_own_history() || request.exclude_ids.len() > MAX_SIGNED_EXCLUSIONS)
 }
 
-/// Returns the origin under which the results count the list. Nobody sees an export, a preview or an empty list.
+/// Returns the origin under which the results count the list. Nobody sees a plain export, a preview or an empty list.
 fn origin_in_results(
     context: &QueryContext<'_, impl PipelineBackend>,
     items: &[RecommendedItem],
 ) -> Option<ListOrigin> {
-    if context.detail != ResponseDetail::Full || context.is_preview || items.is_empty() {
+    if context.detail == ResponseDetail::IdsOnly || context.is_preview || items.is_empty() {
         return None;
     }
     // In an experiment on all requests, an arm's scenario is added to every row, and must not merge their results.

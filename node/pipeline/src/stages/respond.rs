@@ -7,6 +7,7 @@ use crate::page::{FinishedPage, item_ids};
 use crate::report::QueryReport;
 use crate::stages::assign::{ArmAssignment, credited_arm};
 use crate::stages::build_query::PreparedQuery;
+use docent_placement::hash::fingerprint;
 use docent_rules::rules::CompiledRules;
 use docent_runtime::traces::{Attribute, TraceSpan};
 use docent_types::query::{ModelRef, RecommendResponse, RecommendedItem};
@@ -23,6 +24,12 @@ pub(crate) fn build_response(
     let span = TraceSpan::for_stage("respond");
     span.record(Attribute::ModelVersion(query.user.model_version));
 
+    if let (Some(cursor), Some(source)) = (&mut page.next_cursor, &query.source_item) {
+        cursor.source_item = Some(fingerprint(source.item_id.as_str()));
+    }
+    for item in &mut page.items {
+        item.progress = query.progress.get(&item.item_id).copied();
+    }
     let cursor = page.next_cursor.as_ref().and_then(|cursor| cursor_token::encode(context.backend, cursor));
     if page.next_cursor.is_some() && cursor.is_none() {
         report.warn("the list is too long for another page; narrow it with a filter");
@@ -48,6 +55,8 @@ pub(crate) fn build_response(
         recommendation_id,
         backfilled: backfilled_count as u32,
         items: page.items,
+        values: page.values,
+        source_item: query.source_item.clone(),
         model: ModelRef { version: query.user.model_version },
         coverage: report.coverage.finish(),
         session,

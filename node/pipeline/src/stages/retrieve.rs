@@ -214,6 +214,7 @@ pub(crate) fn to_candidate(hit: ScoredItem, source: ItemSource) -> RecommendedIt
         features: Vec::new(),
         formula_factor: None,
         probability: None,
+        progress: None,
     }
 }
 
@@ -314,7 +315,9 @@ pub(crate) async fn run_scan(
 /// Returns the items to demote because the user was shown them too often without a positive event.
 fn fatigued_items(context: &QueryContext<'_, impl PipelineBackend>, query: &PreparedQuery) -> Vec<ItemId> {
     match &query.user.resolved {
-        Some(user) if context.is_recommendation() => user.fatigued_items.keys().cloned().collect(),
+        Some(user) if context.is_recommendation() && !context.lists_own_history() => {
+            user.fatigued_items.keys().cloned().collect()
+        }
         _ => Vec::new(),
     }
 }

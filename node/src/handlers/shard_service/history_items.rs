@@ -1,14 +1,16 @@
-//! Serves the items of a user's history that filters name, those to buy again, and the event that an explanation names.
+//! Serves the items of a user's history that filters and lists need, and the event that an explanation names.
 
 use super::ShardService;
 use docent_feedback::history::find_hiding_event;
 use docent_feedback::history_items::history_items;
+use docent_feedback::history_items::recent::{RecentItemsQuery, recent_items};
 use docent_feedback::purchases::purchased_items;
-use docent_proto::internal::shard::{HistoryItemsRequest, PurchasesRequest, PurchasesResponse};
+use docent_proto::internal::shard::{HistoryItemsRequest, PurchasesRequest, PurchasesResponse, RecentItemsRequest};
 use docent_runtime::Deadline;
 use docent_serving::products::ProductDirectory;
 use docent_serving::scan_pool::ScanPriority;
 use docent_types::history_items::HistoryItems;
+use docent_types::history_list::RecentItem;
 use docent_types::query::HidingEvent;
 use docent_types::{ItemId, Result, ShardId, UserId};
 use std::collections::BTreeSet;
@@ -51,6 +53,23 @@ impl ShardService {
         let read =
             user_queries.histories.read_events(&replica, &users, &user_id, deadline, |activity, interpretation| {
                 find_hiding_event(activity, &item_id, interpretation)
+            });
+        read.await
+    }
+
+    /// Reads a user's recent items behind the leader's read barrier.
+    pub(super) async fn read_recent_items(
+        &self,
+        request: RecentItemsRequest,
+        deadline: Deadline,
+    ) -> Result<Vec<RecentItem>> {
+        let RecentItemsRequest { shard, user_id, list, event_types, pending_events } = request;
+        let query = RecentItemsQuery { list, event_types: event_types.as_deref(), pending_events: &pending_events };
+        let (replica, users) = self.readable_user_replica(shard)?;
+        let user_queries = self.user_queries.in_collection(shard.collection)?;
+        let read =
+            user_queries.histories.read_events(&replica, &users, &user_id, deadline, |activity, interpretation| {
+                recent_items(activity, query, interpretation)
             });
         read.await
     }

@@ -36,6 +36,7 @@ pub(super) fn describe(request: &ShardRequest) {
         ShardRequest::ReadOrders { shard, .. } => record("read_orders", &[*shard]),
         ShardRequest::PreviewOrders { shard, .. } => record("preview_orders", &[*shard]),
         ShardRequest::ReadReplaced { shard, .. } => record("read_replaced", &[*shard]),
+        ShardRequest::ListRecentItems(list) => record("list_recent_items", &[list.shard]),
         ShardRequest::ListPurchases(list) => record("list_purchases", &[list.shard]),
         ShardRequest::ListItems(list) => record("list_items", &[list.shard]),
         ShardRequest::ListUsers(list) => record("list_users", &[list.shard]),
@@ -70,8 +71,12 @@ fn model_version(request: &ShardRequest) -> Option<u64> {
             ReadKind::Features { version, .. }
             | ReadKind::Payload { version, .. }
             | ReadKind::SimilarItemsQuery { version, .. }
+            | ReadKind::TextQuery { version, .. }
             | ReadKind::RerankFeatures { version } => Some(*version),
-            ReadKind::Metadata | ReadKind::StoreMetadata { .. } | ReadKind::ClickPayload => None,
+            ReadKind::Metadata
+            | ReadKind::StoreMetadata { .. }
+            | ReadKind::ClickPayload
+            | ReadKind::FieldValues { .. } => None,
         },
         _ => None,
     }

@@ -74,11 +74,16 @@ pub(super) fn vector_columns() -> Vec<Column<VectorRecord>> {
     vec![Column::new("id", Text(|vector| Some(&vector.id))), Column::new("values", FloatList(|vector| &vector.values))]
 }
 
-pub(super) fn recommendation_columns() -> Vec<Column<UserRecommendations>> {
-    vec![
+pub(super) fn recommendation_columns(with_details: bool) -> Vec<Column<UserRecommendations>> {
+    let mut columns: Vec<Column<UserRecommendations>> = vec![
         Column::new("user_id", Text(|list| Some(&list.user_id))),
         Column::new("item_ids", TextList(|list| &list.item_ids)),
-    ]
+    ];
+    if with_details {
+        columns.push(Column::new("titles", TextList(|list| &list.titles)));
+        columns.push(Column::new("recommendation_id", Text(|list| Some(&list.recommendation_id))));
+    }
+    columns
 }
 
 pub(super) fn served_item_columns() -> Vec<Column<ServedItem>> {

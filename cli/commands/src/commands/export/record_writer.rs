@@ -57,6 +57,15 @@ pub(super) enum ListFormat {
     Parquet,
 }
 
+impl From<NestedFormat> for ListFormat {
+    fn from(format: NestedFormat) -> ListFormat {
+        match format {
+            NestedFormat::Jsonl => ListFormat::Text,
+            NestedFormat::Parquet => ListFormat::Parquet,
+        }
+    }
+}
+
 /// Returns the format that the flag names, or else the one that the file's extension names, or else `default`.
 ///
 /// # Errors

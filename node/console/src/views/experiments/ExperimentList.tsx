@@ -24,7 +24,7 @@ import {
 } from "@/ui";
 import { NewExperimentDialog } from "./NewExperimentDialog";
 import { StateBadge } from "./StateBadge";
-import { METRIC_LABELS, summarizeVerdict } from "./wording";
+import { metricLabel, summarizeVerdict } from "./wording";
 
 const COLUMNS: Column<Experiment>[] = [
   {
@@ -40,7 +40,7 @@ const COLUMNS: Column<Experiment>[] = [
   },
   { header: "State", cell: ({ state }) => <StateBadge state={state} /> },
   { header: "Verdict", cell: (experiment) => <VerdictBadge experiment={experiment} /> },
-  { header: "Decided by", isSecondary: true, cell: ({ metric }) => `${METRIC_LABELS[metric]} per user` },
+  { header: "Decided by", isSecondary: true, cell: ({ metric, goal }) => `${metricLabel(metric, goal)} per user` },
   {
     header: "Users",
     kind: "number",

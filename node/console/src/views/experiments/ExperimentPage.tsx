@@ -15,7 +15,7 @@ import { ResultsCard } from "./ResultsCard";
 import { RollOutButton } from "./RollOutButton";
 import { StateBadge } from "./StateBadge";
 import { ExperimentNotices, VerdictCard } from "./VerdictCard";
-import { describeArmModel, METRIC_LABELS } from "./wording";
+import { describeArmModel, metricLabel } from "./wording";
 
 const LIST_LINK = { label: "Experiments", href: hrefTo(["experiments"]) };
 
@@ -61,12 +61,12 @@ export function ExperimentPage({ name }: { name: string }) {
 }
 
 function SetupCard({ experiment }: { experiment: Experiment }) {
-  const { arms, scenario, metric, guardrail, started_ms, ended_ms } = experiment;
+  const { arms, scenario, metric, guardrail, goal, started_ms, ended_ms } = experiment;
   const userCount = arms.reduce((sum, arm) => sum + arm.users, 0);
   const facts = [
     { label: "Who takes part", value: scenario == null ? "All requests" : `Requests for ${scenario}` },
-    { label: "Decided by", value: `${METRIC_LABELS[metric]} per user` },
-    { label: "Guardrail", value: guardrail == null ? "None" : `${METRIC_LABELS[guardrail]} per user` },
+    { label: "Decided by", value: `${metricLabel(metric, goal)} per user` },
+    { label: "Guardrail", value: guardrail == null ? "None" : `${metricLabel(guardrail, goal)} per user` },
     { label: "Attribution window", value: experiment.attribution_window },
     { label: "Counts events from", value: experiment.trust_browsers ? "Your backend and pages" : "Your backend" },
     { label: "Rolled out", value: experiment.rolled_out_arm ?? undefined },

@@ -3,7 +3,7 @@
 import type { MetricForecast } from "@docent/client";
 import { formatCount, NO_VALUE } from "@/lib/format";
 import { type Column, Table } from "@/ui";
-import { METRIC_LABELS } from "./wording";
+import { metricLabel } from "./wording";
 
 export function ForecastTable({ forecasts }: { forecasts: MetricForecast[] }) {
   const lifts = new Set(forecasts.flatMap(({ durations }) => durations.map(({ lift }) => lift)));
@@ -15,7 +15,7 @@ export function ForecastTable({ forecasts }: { forecasts: MetricForecast[] }) {
       header: "Days until a difference shows",
       cell: ({ metric, interpretation }) => (
         <>
-          <strong>{METRIC_LABELS[metric]}</strong>
+          <strong>{metricLabel(metric)}</strong>
           <div className="muted small">{interpretation}</div>
         </>
       ),

@@ -5,14 +5,14 @@ import { ChartLine } from "lucide-react";
 import { useState } from "react";
 import { Card, EmptyState, SegmentedControl } from "@/ui";
 import { type ChartSeries, LineChart } from "@/ui/chart/LineChart";
-import { formatDifference, METRIC_CHOICES, METRIC_LABELS } from "./wording";
+import { formatDifference, metricLabel, shownMetrics } from "./wording";
 
 const CHART_HEIGHT = 240;
 
 export function HistoryCard({ experiment }: { experiment: Experiment }) {
   const [metric, setMetric] = useState<ExperimentMetric>(experiment.metric);
   // A difference without its interval would suggest a certainty that is not there.
-  const counts = experiment.history.filter(({ arms }) => arms.some((arm) => arm[metric].interval != null));
+  const counts = experiment.history.filter(({ arms }) => arms.some((arm) => arm[metric]?.interval != null));
   const series = experiment.arms.slice(1).map(({ name }) => toSeries(counts, name, metric));
   return (
     <Card
@@ -21,7 +21,7 @@ export function HistoryCard({ experiment }: { experiment: Experiment }) {
       actions={
         <SegmentedControl<ExperimentMetric>
           label="Metric"
-          choices={METRIC_CHOICES}
+          choices={shownMetrics(experiment)}
           value={metric}
           onChange={setMetric}
         />
@@ -33,7 +33,7 @@ export function HistoryCard({ experiment }: { experiment: Experiment }) {
         </EmptyState>
       ) : (
         <LineChart
-          label={`${METRIC_LABELS[metric]} per user, less the control's`}
+          label={`${metricLabel(metric, experiment.goal)} per user, less the control's`}
           x={counts.map((count) => count.counted_at_ms)}
           series={series}
           formatValue={formatDifference}

@@ -13,7 +13,7 @@ import { hrefTo } from "@/lib/route";
 import { ActionDialog, Button, type Choice, IconButton, Notice, SelectField, TextField } from "@/ui";
 import { BaselineButtons } from "./BaselineButtons";
 import { ForecastTable } from "./ForecastTable";
-import { METRIC_CHOICES } from "./wording";
+import { metricChoices } from "./wording";
 
 /** The server's limits on the arms of an experiment. */
 const MIN_ARMS = 2;
@@ -76,6 +76,9 @@ export function NewExperimentDialog({ onClose }: { onClose(): void }) {
   const setup = { name: "plan", scenario: scenario || undefined };
   const defaults = usePlan({ ...setup, arms: plannedArms.map(({ name, scenario }) => ({ name, scenario })) });
   const metric = chosenMetric ?? defaults.data?.suggested_metric ?? "total_revenue";
+  // Only a collection with a goal gets a forecast for it.
+  const hasGoal = defaults.data?.metrics?.some((forecast) => forecast.metric === "goal");
+  const metrics = metricChoices(["total_revenue", "revenue", "clicks", "purchases", ...(hasGoal ? (["goal"] as const) : [])]);
   const trusted = chosenTrusted ?? (defaults.data?.suggested_trust_browsers ? "browsers" : "backend");
   const settings = { ...setup, metric, attribution_window: attributionWindow, trust_browsers: trusted === "browsers" };
   const hasWeights = arms.every((arm) => Number(arm.weight) >= 1);
@@ -128,14 +131,14 @@ export function NewExperimentDialog({ onClose }: { onClose(): void }) {
         <SelectField<ExperimentMetric>
           label="Decide by"
           hint="Per user. It cannot be changed later."
-          choices={METRIC_CHOICES}
+          choices={metrics}
           value={metric}
           onChange={setMetric}
         />
         <SelectField<ExperimentMetric | "">
           label="Guardrail"
           hint="Stops an arm that is clearly worse at this."
-          choices={[{ value: "", label: "None" }, ...METRIC_CHOICES]}
+          choices={[{ value: "", label: "None" }, ...metrics]}
           value={guardrail}
           onChange={setGuardrail}
         />

@@ -3,7 +3,7 @@
 import type { ArmMetric, DifferenceDirection, Experiment, ExperimentArm, ExperimentMetric } from "@docent/client";
 import { formatAmount, formatChange, formatCompact, formatCount, formatCurrency, NO_VALUE } from "@/lib/format";
 import { Badge, Card, type Column, Table, type Tone } from "@/ui";
-import { formatDifference, METRIC_CHOICES, METRIC_HINTS, METRIC_LABELS } from "./wording";
+import { formatDifference, METRIC_HINTS, metricLabel, shownMetrics } from "./wording";
 
 const DIRECTIONS: Record<DifferenceDirection, { label: string; tone: Tone }> = {
   higher: { label: "Higher", tone: "good" },
@@ -12,7 +12,7 @@ const DIRECTIONS: Record<DifferenceDirection, { label: string; tone: Tone }> = {
 };
 
 export function ResultsCard({ experiment }: { experiment: Experiment }) {
-  const otherMetrics = METRIC_CHOICES.map(({ value }) => value).filter((metric) => metric !== experiment.metric);
+  const otherMetrics = shownMetrics(experiment).map(({ value }) => value).filter((metric) => metric !== experiment.metric);
   return (
     <Card
       title="Results per user"
@@ -28,32 +28,35 @@ export function ResultsCard({ experiment }: { experiment: Experiment }) {
 
 function MetricResults({ experiment, metric }: { experiment: Experiment; metric: ExperimentMetric }) {
   const { arms } = experiment;
-  const bounds = arms.flatMap((arm) => Object.values(arm[metric].comparison?.interval ?? {}) as number[]);
+  const label = metricLabel(metric, experiment.goal);
+  // Only the goal can be absent, and then it is not shown.
+  const figures = (arm: ExperimentArm) => arm[metric]!;
+  const bounds = arms.flatMap((arm) => Object.values(figures(arm).comparison?.interval ?? {}) as number[]);
   const axisLimit = Math.max(...bounds.map(Math.abs));
   const isTrustworthy = experiment.verdict.outcome !== "invalid";
   const isRevenue = metric === "revenue" || metric === "total_revenue";
   const isComparable = !isRevenue || experiment.is_revenue_comparable;
   const paidColumns = isRevenue ? currencyColumns(arms, metric) : [];
   const comparisonColumns: Column<ExperimentArm>[] = [
-    { header: "Total", kind: "number", isSecondary: true, cell: (arm) => formatCount(arm[metric].total) },
+    { header: "Total", kind: "number", isSecondary: true, cell: (arm) => formatCount(figures(arm).total) },
     {
       header: "Per user",
       kind: "number",
-      cell: (arm) => (arm.users === 0 ? NO_VALUE : <strong>{formatCompact(arm[metric].per_user)}</strong>),
+      cell: (arm) => (arm.users === 0 ? NO_VALUE : <strong>{formatCompact(figures(arm).per_user)}</strong>),
     },
-    { header: "Difference", kind: "number", cell: (arm) => <Difference comparison={arm[metric].comparison} /> },
+    { header: "Difference", kind: "number", cell: (arm) => <Difference comparison={figures(arm).comparison} /> },
     {
       header: "Interval",
       isSecondary: true,
       cell: (arm) => (
-        <IntervalBar comparison={arm[metric].comparison} axisLimit={axisLimit} isTrustworthy={isTrustworthy} />
+        <IntervalBar comparison={figures(arm).comparison} axisLimit={axisLimit} isTrustworthy={isTrustworthy} />
       ),
     },
     {
       header: "Result",
       kind: "number",
       cell: (arm) => (
-        <DirectionBadge comparison={arm[metric].comparison} isControl={arm === arms[0]} isTrustworthy={isTrustworthy} />
+        <DirectionBadge comparison={figures(arm).comparison} isControl={arm === arms[0]} isTrustworthy={isTrustworthy} />
       ),
     },
   ];
@@ -66,13 +69,13 @@ function MetricResults({ experiment, metric }: { experiment: Experiment; metric:
   return (
     <div className="metric-results">
       <div className="row">
-        <h3>{METRIC_LABELS[metric] + unit}</h3>
+        <h3>{label + unit}</h3>
         <span className="muted small">{METRIC_HINTS[metric]}</span>
         {metric === experiment.metric && <Badge tone="accent">Decides the verdict</Badge>}
         {metric === experiment.guardrail && <Badge>Guardrail</Badge>}
         {!isComparable && <Badge tone="warning">Not comparable without rates</Badge>}
       </div>
-      <Table label={METRIC_LABELS[metric]} columns={columns} rows={arms} rowKey={(arm) => arm.name} />
+      <Table label={label} columns={columns} rows={arms} rowKey={(arm) => arm.name} />
     </div>
   );
 }

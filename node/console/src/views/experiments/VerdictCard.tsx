@@ -5,7 +5,7 @@ import { Hourglass, type LucideIcon, Scale, ShieldAlert, Trophy } from "lucide-r
 import { formatCount, formatDuration, formatList, formatPercent, formatTime, toSentence } from "@/lib/format";
 import { useNow } from "@/lib/useNow";
 import { Facts, Notice, RelativeTime, ApiText } from "@/ui";
-import { METRIC_LABELS, summarizeVerdict } from "./wording";
+import { metricLabel, summarizeVerdict } from "./wording";
 
 export function VerdictCard({ experiment }: { experiment: Experiment }) {
   const { verdict, arms, started_ms, ended_ms, counted_at_ms, is_final } = experiment;
@@ -59,7 +59,7 @@ export function ExperimentNotices({ experiment }: { experiment: Experiment }) {
           stopped_ms != null &&
           guardrail != null && (
             <Notice key={name} tone="danger" title={`The guardrail stopped ${name}`}>
-              {METRIC_LABELS[guardrail]} per user fell clearly below the control’s. Since {formatTime(stopped_ms)} its
+              {metricLabel(guardrail, experiment.goal)} per user fell clearly below the control’s. Since {formatTime(stopped_ms)} its
               users get what the control gets, and its figures are frozen.
             </Notice>
           ),

@@ -1,10 +1,11 @@
 // The words and numbers in which experiments are described. The server decides every verdict; this only names it.
 
 import type { Experiment, ExperimentArm, ExperimentMetric } from "@docent/client";
-import { formatCompact } from "@/lib/format";
+import { formatCompact, formatName } from "@/lib/format";
 import type { Choice, Tone } from "@/ui";
 
-export const METRIC_LABELS: Record<ExperimentMetric, string> = {
+const METRIC_LABELS: Record<ExperimentMetric, string> = {
+  goal: "Goal",
   total_revenue: "Total revenue",
   revenue: "Attributed revenue",
   clicks: "Clicks",
@@ -12,16 +13,28 @@ export const METRIC_LABELS: Record<ExperimentMetric, string> = {
 };
 
 export const METRIC_HINTS: Record<ExperimentMetric, string> = {
+  goal: "since users joined, with or without a click",
   total_revenue: "all that users bought since they joined, less refunds",
   revenue: "after a click on the item, less refunds",
   clicks: "on recommended items",
   purchases: "after a click on the item",
 };
 
-export const METRIC_CHOICES = Object.entries(METRIC_LABELS).map(([value, label]) => ({
-  value,
-  label,
-})) as Choice<ExperimentMetric>[];
+/** Names a metric. The goal has the name of its event type, if that is known. */
+export function metricLabel(metric: ExperimentMetric, goal?: string | null): string {
+  return metric === "goal" && goal ? formatName(goal.replace(".", " ")) : METRIC_LABELS[metric];
+}
+
+/** Returns choices for these metrics, in the console's order. */
+export function metricChoices(metrics: ExperimentMetric[], goal?: string | null): Choice<ExperimentMetric>[] {
+  const ordered = (Object.keys(METRIC_LABELS) as ExperimentMetric[]).filter((metric) => metrics.includes(metric));
+  return ordered.map((value) => ({ value, label: metricLabel(value, goal) }));
+}
+
+/** Returns choices for the metrics that say something about an experiment. */
+export function shownMetrics({ shown_metrics = [], goal }: Experiment): Choice<ExperimentMetric>[] {
+  return metricChoices(shown_metrics, goal);
+}
 
 export function summarizeVerdict({ verdict, state, arms }: Experiment): { headline: string; tone: Tone } {
   switch (verdict.outcome) {

@@ -5,6 +5,7 @@ import { CircleHelp, ListX, MousePointerClick, RefreshCw, Save, Terminal, Triang
 import { type ReactNode, useState } from "react";
 import { useIsAllowed } from "@/api/queries";
 import type { PickedItem } from "@/catalog/ItemPicker";
+import { SourceItemLine } from "@/catalog/SourceItemLine";
 import { formatMillis, pluralize } from "@/lib/format";
 import { Age, Button, EmptyState, ErrorState, IconButton, LoadingState } from "@/ui";
 import { CurlDialog } from "./CurlDialog";
@@ -92,6 +93,7 @@ function ListResult({ list, otherList, onWhyNot }: ListResultProps) {
           )}
         </div>
       </div>
+      <SourceItemLine item={response.source_item} />
       {response.items.length === 0 ? (
         <NoItems />
       ) : (

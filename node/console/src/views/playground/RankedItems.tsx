@@ -6,7 +6,7 @@ import { ItemLink } from "@/catalog/ItemLink";
 import type { PickedItem } from "@/catalog/ItemPicker";
 import { ItemPicture } from "@/catalog/ItemPicture";
 import { findPictureUrl } from "@/catalog/pictures";
-import { formatCompact, pluralize } from "@/lib/format";
+import { formatCompact, formatPercent, pluralize } from "@/lib/format";
 
 /** For callers whose role does not allow reasons. */
 const SOURCE_DESCRIPTIONS: Record<ItemSource, string> = {
@@ -14,11 +14,12 @@ const SOURCE_DESCRIPTIONS: Record<ItemSource, string> = {
   popular: "Popular",
   similar: "Similar to the item",
   bought_together: "Bought together",
-  history: "Bought before",
+  history: "From the user’s history",
+  latest: "Newest first",
   pinned: "Pinned by a rule",
   explored: "Drawn for exploration",
   trial: "Shown as a trial",
-  search: "Ranked by the search engine",
+  search: "Matches the search",
 };
 
 interface RankedItemsProps {
@@ -67,7 +68,9 @@ export function RankedItems({ listName, items, otherListName = "", otherItems, o
 
 export function describeReason(item: RecommendedItem): string {
   const reason = item.main_reason?.text ?? SOURCE_DESCRIPTIONS[item.source];
-  return item.formula_factor == null ? reason : `${reason} (formula ×${formatCompact(item.formula_factor)})`;
+  const progress = item.progress == null ? "" : `, ${formatPercent(item.progress, 0)} done`;
+  const factor = item.formula_factor == null ? "" : ` (formula ×${formatCompact(item.formula_factor)})`;
+  return reason + progress + factor;
 }
 
 function OnlyHereMark({ otherListName, onWhyNot }: { otherListName: string; onWhyNot?(): void }) {

@@ -50,6 +50,9 @@ export function SubjectCard({ subject, onChange }: SubjectProps) {
           value={subject.kind}
           onChange={(kind) => onChange({ ...subject, kind })}
         />
+        {inputs.includes("text") && (
+          <TextField label="Text" value={subject.text ?? ""} onChange={(text) => onChange({ ...subject, text })} />
+        )}
         {inputs.includes("user") && (
           <TextField label="User id" value={subject.userId} onChange={(userId) => onChange({ ...subject, userId })} />
         )}

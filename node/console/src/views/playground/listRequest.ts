@@ -3,13 +3,18 @@
 import type { RecommendRequest, Scenario } from "@docent/client";
 import type { PickedItem } from "@/catalog/ItemPicker";
 
-/** The kinds of lists, each with what it is for: a user, one item or a basket, and a window of time. */
+/** The kinds of lists, each with what it is for: a user, one item, a basket or a text, and a window of time. */
 export const LIST_KINDS = {
   user: { label: "For a user", inputs: ["user"] },
   basket: { label: "For a basket", inputs: ["basket"] },
   similar: { label: "Similar items", inputs: ["item"] },
   bought_together: { label: "Bought together", inputs: ["basket"] },
   buy_again: { label: "Buy again", inputs: ["user"] },
+  recently_viewed: { label: "Recently viewed", inputs: ["user"] },
+  continue: { label: "Continue", inputs: ["user"] },
+  because_you_viewed: { label: "Because you viewed", inputs: ["user"] },
+  text: { label: "For a text", inputs: ["text", "user"] },
+  latest: { label: "Latest", inputs: [] as string[] },
   popular: { label: "Popular", inputs: ["window"] },
   trending: { label: "Trending", inputs: ["window"] },
   rows: { label: "Rows of a page", inputs: ["user", "item"] },
@@ -22,6 +27,7 @@ export interface ListSubject {
   userId: string;
   /** A list for one item takes the last. */
   items: PickedItem[];
+  text?: string;
   /** Empty for the list's default. */
   window: string;
   itemCount: number;
@@ -63,6 +69,9 @@ export function buildRequest(subject: ListSubject, rules: Scenario): RecommendRe
     case "user":
       return userId === "" ? undefined : { user_id: userId, ...options };
     case "buy_again":
+    case "recently_viewed":
+    case "continue":
+    case "because_you_viewed":
       return userId === "" ? undefined : { list: kind, user_id: userId, ...options };
     case "basket":
       return itemIds.length === 0 ? undefined : { item_ids: itemIds, ...options };
@@ -70,6 +79,10 @@ export function buildRequest(subject: ListSubject, rules: Scenario): RecommendRe
       return itemIds.length === 0 ? undefined : { list: kind, item_ids: itemIds.slice(-1), ...options };
     case "bought_together":
       return itemIds.length === 0 ? undefined : { list: kind, item_ids: itemIds, ...options };
+    case "text":
+      return subject.text?.trim() ? { text: subject.text, user_id: userId || undefined, ...options } : undefined;
+    case "latest":
+      return { list: kind, ...options };
     case "popular":
     case "trending":
       return { list: kind, ...options, window: subject.window || options.window };

@@ -7,9 +7,10 @@ import { useIsAllowed } from "@/api/queries";
 import { type Polled, usePolled } from "@/api/usePolled";
 import { ItemLink } from "@/catalog/ItemLink";
 import { BlockedPicturesHint, ItemPicture } from "@/catalog/ItemPicture";
+import { SourceItemLine } from "@/catalog/SourceItemLine";
 import { useExampleUsers } from "@/catalog/useExampleUsers";
 import { useDebounced } from "@/lib/useDebounced";
-import { LIST_KINDS } from "@/lib/listKinds";
+import { HISTORY_KINDS, LIST_KINDS } from "@/lib/listKinds";
 import { Badge, Card, ErrorNotice, Loaded, Notice, type Tone } from "@/ui";
 import { ResponseNotices } from "@/views/playground/ResponseNotices";
 import { toFieldError } from "./formContext";
@@ -54,7 +55,7 @@ async function fetchPreview(body: { draft: Scenario; request: PreviewSubject }, 
   const preview: Preview = await client.preview(body, { signal });
   if (needsProduct(body.draft) && !body.request.item_id) {
     preview.missingInput = "product";
-  } else if (body.draft.list === "buy_again" && !body.request.user_id) {
+  } else if (body.draft.list && HISTORY_KINDS.includes(body.draft.list) && !body.request.user_id) {
     preview.missingInput = "user";
   }
   return preview;
@@ -143,8 +144,9 @@ function PreviewList({ name, list, other, mark }: PreviewListProps) {
         <PreviewError error={list.error} />
       ) : (
         <Loaded from={list}>
-          {({ items, fallback, missingInput }) => (
+          {({ items, source_item, fallback, missingInput }) => (
             <>
+              <SourceItemLine item={source_item} />
               {items.length === 0 && missingInput && <p className="muted">Choose a {missingInput} to see this row.</p>}
               {items.length === 0 && !missingInput && (
                 <Notice tone="warning">The list is empty, so visitors see no row.</Notice>

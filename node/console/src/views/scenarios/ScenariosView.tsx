@@ -10,7 +10,7 @@ import { saveScenario } from "@/api/scenarios";
 import { NAME_RULES } from "@/lib/names";
 import { navigate, useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
-import { LIST_KINDS } from "@/lib/listKinds";
+import { HISTORY_KINDS, LIST_KINDS } from "@/lib/listKinds";
 import {
   ActionDialog,
   Age,
@@ -113,7 +113,7 @@ function NewScenarioDialog({ onClose }: { onClose(): void }) {
 
   async function create(): Promise<string> {
     // Best sellers under the heading "Buy again" would mislead.
-    const hasFallback = list !== "popular" && list !== "none" && list !== "buy_again";
+    const hasFallback = !["popular", "latest", "none", ...HISTORY_KINDS].includes(list);
     await saveScenario(name, { list, fallback: hasFallback ? "popular" : undefined }, undefined);
     navigate(hrefTo(["scenarios", name]));
     return `Created ${name}.`;

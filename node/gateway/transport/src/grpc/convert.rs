@@ -222,9 +222,11 @@ fn encode_row(row: &[f32]) -> bytes::Bytes {
 }
 
 pub(super) fn encode_recommendation_page(page: RecommendationPage) -> v1::RecommendationPage {
-    let users = page.users.into_iter().map(|(user_id, item_ids)| v1::UserRecommendations {
-        user_id: user_id.into(),
-        item_ids: encode_list(item_ids),
+    let users = page.users.into_iter().map(|list| v1::UserRecommendations {
+        user_id: list.user_id.into(),
+        item_ids: encode_list(list.item_ids),
+        titles: list.titles,
+        recommendation_id: list.recommendation_id.unwrap_or_default(),
     });
     v1::RecommendationPage { version: page.version, users: users.collect(), warnings: page.warnings }
 }

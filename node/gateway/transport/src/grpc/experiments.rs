@@ -74,6 +74,8 @@ pub(super) fn encode_experiment(experiment: Experiment) -> v1::Experiment {
         is_final: experiment.is_final,
         currency: experiment.currency,
         is_revenue_comparable: experiment.is_revenue_comparable,
+        goal: experiment.goal,
+        shown_metrics: experiment.shown_metrics.iter().map(|metric| metric.name().to_owned()).collect(),
         verdict: Some(v1::ExperimentConclusion {
             outcome: outcome.to_owned(),
             winner: experiment.verdict.winner,
@@ -104,6 +106,7 @@ fn encode_arm(arm: ExperimentArm) -> v1::ExperimentArm {
         purchases: Some(encode_metric(arm.purchases)),
         revenue: Some(encode_metric(arm.revenue)),
         total_revenue: Some(encode_metric(arm.total_revenue)),
+        goal: arm.goal.map(encode_metric),
         fingerprint: arm.fingerprint,
         untested_scenarios: arm.untested_scenarios,
         by_currency: arm.by_currency.into_iter().map(encode_revenue).collect(),
@@ -145,6 +148,7 @@ fn encode_history_point(point: ExperimentHistoryPoint) -> v1::ExperimentHistoryP
         purchases: Some(encode_difference(arm.purchases)),
         revenue: Some(encode_difference(arm.revenue)),
         total_revenue: Some(encode_difference(arm.total_revenue)),
+        goal: arm.goal.map(encode_difference),
     });
     v1::ExperimentHistoryPoint { counted_at_ms: point.counted_at_ms, users: point.users, arms: arms.collect() }
 }

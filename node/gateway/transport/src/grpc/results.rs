@@ -16,6 +16,8 @@ pub(super) fn encode_report(report: ResultsReport) -> v1::ResultsReport {
         total: Some(encode_row(report.total)),
         rows: report.rows.into_iter().map(encode_row).collect(),
         attribution: report.attribution,
+        goal: report.goal,
+        has_orders: report.has_orders,
         currency: report.currency,
         converted_currencies: report.converted_currencies,
         unconverted_currencies: report.unconverted_currencies,
@@ -46,6 +48,8 @@ fn encode_row(row: ResultRow) -> v1::ResultRow {
         revenue: row.revenue,
         shop_orders: row.shop_orders,
         shop_revenue: row.shop_revenue,
+        goal: row.goal,
+        site_goal: row.site_goal,
         by_currency: row.by_currency.into_iter().map(encode_revenue).collect(),
     }
 }

@@ -193,9 +193,11 @@ impl RecommendParams {
         }
         Ok(RecommendRequest {
             subject,
+            values: None,
             viewer,
             page_item_id: None,
             product_stand_ins: Vec::new(),
+            used_source_ids: Vec::new(),
             pending_events: Vec::new(),
             user_vector: None,
             at_ms: plain.at.as_deref().map(query::parse_request_time).transpose()?,

@@ -12,7 +12,7 @@ use docent_api::recommendations;
 use docent_api::rules::Scenario;
 use docent_proto::convert::{parse_item_ids, query};
 use docent_runtime::threads::block_in_place_if;
-use docent_types::list_kind::SubjectFields;
+use docent_types::list_kind::{ListKind, SubjectFields};
 use docent_types::query::{PopularityScope, QuerySubject, RecommendRequest, RecommendResponse, RowsRequest};
 use docent_types::rules::BusinessRules;
 use docent_types::{ItemId, UserId};
@@ -62,15 +62,19 @@ fn to_request_with_draft(
         user_vector: body.user_vector.map(Into::into),
         event_types: body.event_types,
         category: body.category.map(query::validate_category).transpose()?,
+        text: body.text,
+        values: body.values.map(Into::into),
     };
-    let RecommendRequest { subject, viewer, user_vector, .. } = subject_fields.into_request()?;
+    let RecommendRequest { subject, values, viewer, user_vector, .. } = subject_fields.into_request()?;
 
     Ok(RecommendRequest {
         subject,
+        values,
         viewer,
         pending_events: body.pending_events.into_iter().flatten().map(Into::into).collect(),
         page_item_id,
         product_stand_ins: Vec::new(),
+        used_source_ids: Vec::new(),
         user_vector,
         at_ms: body.at.map(|time| time.0),
         scenario: if draft.is_some() { None } else { body.scenario },
@@ -162,7 +166,8 @@ pub(super) async fn buy_again(
     path: PathSegment,
     params: RecommendParams,
 ) -> Result<Response, HttpError> {
-    let subject = QuerySubject::buy_again(UserId::new(decode_segment(path)?)?, params.event_types())?;
+    let subject =
+        QuerySubject::for_own_items(ListKind::BuyAgain, UserId::new(decode_segment(path)?)?, params.event_types())?;
     serve_list(&app, params.into_request(subject)?).await
 }
 

@@ -32,7 +32,7 @@ async fn exported_recommendations_equal_those_of_online_queries() {
     let gateway = fake.gateway();
     let pages: Vec<_> = gateway
         .recommendations()
-        .export_recommendations(five_items(), None)
+        .export_recommendations(five_items(), None, false)
         .await
         .unwrap()
         .try_collect()
@@ -40,10 +40,10 @@ async fn exported_recommendations_equal_those_of_online_queries() {
         .unwrap();
     let users: Vec<_> = pages.into_iter().flat_map(|page| page.users).collect();
     assert_eq!(users.len(), 702, "expected ann, 700 other users and the one without events");
-    assert!(users.iter().all(|(user_id, _)| user_id.as_str() != "opted-out"));
-    for (user_id, ids) in users.iter().step_by(97) {
-        let response = gateway.recommendations().recommend(request_for_user(user_id.as_str(), 5)).await.unwrap();
-        assert_eq!(*ids, response.items.into_iter().map(|item| item.item_id).collect::<Vec<_>>());
+    assert!(users.iter().all(|list| list.user_id.as_str() != "opted-out"));
+    for list in users.iter().step_by(97) {
+        let response = gateway.recommendations().recommend(request_for_user(list.user_id.as_str(), 5)).await.unwrap();
+        assert_eq!(list.item_ids, response.items.into_iter().map(|item| item.item_id).collect::<Vec<_>>());
     }
 }
 
@@ -54,7 +54,7 @@ async fn an_export_of_recommendations_fails_if_a_shard_is_missing() {
     let pages = fake
         .gateway()
         .recommendations()
-        .export_recommendations(five_items(), None)
+        .export_recommendations(five_items(), None, false)
         .await
         .unwrap()
         .try_collect::<Vec<_>>()
@@ -66,7 +66,7 @@ async fn an_export_of_recommendations_fails_if_a_shard_is_missing() {
 async fn without_a_live_model_there_are_no_recommendations_to_export() {
     let fake = FakeCluster::new();
     fake.state().metadata.collections.default_collection_mut().live = None;
-    let error = fake.gateway().recommendations().export_recommendations(five_items(), None).await.err().unwrap();
+    let error = fake.gateway().recommendations().export_recommendations(five_items(), None, false).await.err().unwrap();
     assert_eq!(error.kind, ErrorKind::NotFound);
 }
 

@@ -599,6 +599,7 @@ impl FakeClusterState {
             }
             ShardRequest::FindHidingEvent { .. } => ShardResponse::HidingEvent(None),
             ShardRequest::SearchOrders { .. } => ShardResponse::OrderMatches(Default::default()),
+            ShardRequest::ListRecentItems(_) => ShardResponse::RecentItems(Vec::new()),
             ShardRequest::ListPurchases(_) => ShardResponse::Purchases(Default::default()),
             ShardRequest::Explain { candidates, .. } => ShardResponse::Contributions(
                 candidates.iter().map(|_| vec![(item_id("i1"), 0.5), (item_id("i2"), 0.25)]).collect(),

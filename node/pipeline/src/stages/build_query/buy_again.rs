@@ -7,23 +7,15 @@ use crate::stages::load_user::UserContext;
 use docent_proto::internal::shard::{
     PurchasesRequest, PurchasesResponse, ShardRequest, ShardResponse, unexpected_shard_response,
 };
-use docent_types::{Error, ErrorKind, Result};
+use docent_types::Result;
 
 /// Returns the user's purchases. There are none if the user's shard does not respond, which the coverage reports.
-///
-/// # Errors
-/// `Conflict` for an event type that the schema does not declare.
 pub(super) async fn read_purchases(
     context: &QueryContext<'_, impl PipelineBackend>,
     user: &UserContext,
     event_types: Option<&[String]>,
     report: &mut QueryReport,
 ) -> Result<PurchasesResponse> {
-    if let Some(name) = event_types.into_iter().flatten().find(|name| !context.schema().types.contains_key(*name)) {
-        let message =
-            format!("the schema does not declare the event type {name}; `docent schema show` lists the types");
-        return Err(Error::new(ErrorKind::Conflict, message).with_field_prefix("event_types"));
-    }
     let Some(resolved) = &user.resolved else { return Ok(PurchasesResponse::default()) };
 
     let request = ShardRequest::ListPurchases(PurchasesRequest {

@@ -1,4 +1,4 @@
-//! Re-orders the items that are most similar to an item by a user's taste.
+//! Re-orders the items that are most similar to an item or a text by a user's taste.
 
 use super::{CandidateChannel, PreparedQuery};
 use crate::backend::PipelineBackend;
@@ -24,40 +24,70 @@ pub(super) async fn channel(
     taste: &RetrievalSource,
     report: &mut QueryReport,
 ) -> Option<CandidateChannel> {
-    // Boosts apply once, when the channel is scanned.
-    let without_boosts = |filter| ScanFilter { boosts: Vec::new(), ..query.scan_filter(context, filter) };
-    let pool_scan = ScanRequest {
-        retrieval_source: similarity,
-        limit: context.page_size.max(MIN_POOL_SIZE),
+    let pool = best_unboosted(context, query, similarity, context.page_size.max(MIN_POOL_SIZE), report).await;
+    let lowest_score = pool.last()?.score;
+    let ranked = order_by_taste(context, query, &pool, lowest_score, Some(taste), report).await;
+    Some(CandidateChannel::new(RetrievalSource::Scored(ranked), ItemSource::Similar))
+}
+
+/// Returns the best eligible items of `source`. Boosts apply once, when the finished channel is scanned.
+pub(super) async fn best_unboosted(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    source: &RetrievalSource,
+    limit: u32,
+    report: &mut QueryReport,
+) -> Vec<ScoredItem> {
+    scan_unboosted(context, query, source, ItemFilter::default(), limit, report).await
+}
+
+/// Scores the items of `pool` by their similarity above `lowest_score`, and by `taste` if there is one.
+pub(super) async fn order_by_taste(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    pool: &[ScoredItem],
+    lowest_score: f32,
+    taste: Option<&RetrievalSource>,
+    report: &mut QueryReport,
+) -> Vec<ScoredItem> {
+    let mut by_taste = Vec::new();
+    if let Some(taste) = taste.filter(|_| !pool.is_empty()) {
+        let only_pool = ItemFilter::from_item_ids(pool.iter().map(|item| &item.item_id));
+        by_taste = scan_unboosted(context, query, taste, only_pool, pool.len() as u32, report).await;
+    }
+    report.record_stage_time(context, "retrieval");
+    combine(pool, lowest_score, &by_taste)
+}
+
+async fn scan_unboosted(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    retrieval_source: &RetrievalSource,
+    filter: ItemFilter,
+    limit: u32,
+    report: &mut QueryReport,
+) -> Vec<ScoredItem> {
+    let scan = ScanRequest {
+        retrieval_source,
+        limit,
         excluded: &query.excluded,
-        scan_filter: &without_boosts(ItemFilter::default()),
+        scan_filter: &ScanFilter { boosts: Vec::new(), ..query.scan_filter(context, filter) },
         variant_context: query.variant_context.as_deref(),
     };
-    let pool = scan_item_shards(context.backend, pool_scan, &mut report.coverage, context.partial_deadline(40)).await;
-    if pool.is_empty() {
-        return None;
-    }
-
-    let only_pool = without_boosts(ItemFilter::from_item_ids(pool.iter().map(|item| &item.item_id)));
-    let taste_scan =
-        ScanRequest { retrieval_source: taste, limit: pool.len() as u32, scan_filter: &only_pool, ..pool_scan };
-    let deadline = context.partial_deadline(40);
-    let by_taste = scan_item_shards(context.backend, taste_scan, &mut report.coverage, deadline).await;
-    report.record_stage_time(context, "retrieval");
-    Some(CandidateChannel::new(RetrievalSource::Scored(combine(&pool, &by_taste)), ItemSource::Similar))
+    scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await
 }
 
 /// Scores each item of `pool` from 0 to 2. Both lists are ordered best first.
 ///
-/// Similarity is scaled to run from 0 to 1 within the pool, and is multiplied by a factor from 1 to 2 that follows the
-/// item's rank by taste. An item therefore never overtakes one that is more than twice as similar, however much the
+/// Similarity is scaled to run from 0 at `lowest_score` to 1, and is multiplied by a factor from 1 to 2 that follows
+/// the item's rank by taste. An item therefore never overtakes one that is more than twice as similar, however much the
 /// user likes it, and the result does not depend on the scale of an algorithm's scores.
-fn combine(pool: &[ScoredItem], by_taste: &[ScoredItem]) -> Vec<ScoredItem> {
-    let (Some(best), Some(worst)) = (pool.first(), pool.last()) else { return Vec::new() };
-    let range = best.score - worst.score;
+fn combine(pool: &[ScoredItem], lowest_score: f32, by_taste: &[ScoredItem]) -> Vec<ScoredItem> {
+    let Some(best) = pool.first() else { return Vec::new() };
+    let range = best.score - lowest_score;
     let mut similarities = BTreeMap::new();
     for item in pool {
-        similarities.insert(&item.item_id, if range > 0.0 { (item.score - worst.score) / range } else { 1.0 });
+        similarities.insert(&item.item_id, if range > 0.0 { (item.score - lowest_score) / range } else { 1.0 });
     }
 
     // Only close items count towards a rank. Many distant ones would otherwise leave the close ones with almost the
@@ -94,7 +124,7 @@ mod tests {
     fn taste_reorders_similar_items_but_does_not_lift_a_dissimilar_one() {
         let pool = scored(&[("black-boot", -1.0), ("red-boot", -2.0), ("red-hat", -8.0), ("kettle", -10.0)]);
         let by_taste = scored(&[("red-hat", 90.0), ("red-boot", 3.0), ("kettle", 2.0), ("black-boot", 1.0)]);
-        let mut combined = combine(&pool, &by_taste);
+        let mut combined = combine(&pool, -10.0, &by_taste);
         combined.sort_by(compare_by_rank);
         let ids: Vec<&str> = combined.iter().map(|item| item.item_id.as_str()).collect();
         assert_eq!(ids, ["red-boot", "black-boot", "red-hat", "kettle"]);

@@ -12,7 +12,7 @@ use docent_proto::internal::shard::{PopularitySearch, RetrievalSource};
 use docent_runtime::Deadline;
 use docent_scoring::terms::boost::BoostFactors;
 use docent_types::query::ScoredItem;
-use docent_types::{ItemId, Result};
+use docent_types::{DAY_MS, ItemId, Result};
 use std::sync::Arc;
 
 /// The number of boost tiers searched between two checks of the deadline. An index searches them in one pass over its
@@ -151,6 +151,7 @@ impl ItemTable {
             match &search.request.source {
                 RetrievalSource::Scored(items) => self.add_given_items(search, tier, items, &mut set),
                 RetrievalSource::Unliked { seed } => self.add_unliked_sample(search, tier, *seed, &mut set)?,
+                RetrievalSource::Latest { now_ms } => self.add_latest_items(search, tier, *now_ms, &mut set)?,
                 RetrievalSource::Popular(scope) if search.request.clicks.is_none() => {
                     self.add_popular_items(search, tier, scope, &mut set)?;
                 }
@@ -217,6 +218,27 @@ impl ItemTable {
         let filter = PopularityFilter { allowed_items: tier.items, ..search.popularity_filter() };
         let eligible = items.iter().filter(|item| popularity.is_eligible(&item.item_id, &filter));
         set.candidates.extend(eligible.map(|item| tier.candidate(item.item_id.as_arc().clone(), item.score)));
+    }
+
+    /// Adds the newest eligible items. An item's score is 1 at its publication, and a half a day later.
+    fn add_latest_items(
+        &self,
+        search: &TableSearch,
+        tier: BoostTier<'_>,
+        now_ms: i64,
+        set: &mut CandidateSet,
+    ) -> Result<()> {
+        check_deadline(search.request.deadline)?;
+        let popularity = self.popularity();
+        let facets = self.filter_evaluator.facets();
+        let filter = search.popularity_filter();
+        let newest = facets.newest_items(tier.items.map(ItemSubset::members));
+        let eligible = newest.filter(|(id, _)| popularity.is_eligible(id, &filter));
+        for (id, date_ms) in eligible.take(search.retrieval_limit()) {
+            let age_days = now_ms.saturating_sub(date_ms).max(0) as f64 / DAY_MS as f64;
+            set.candidates.push(tier.candidate(id.as_arc().clone(), (1.0 + age_days).recip() as f32));
+        }
+        Ok(())
     }
 
     /// Draws items whose popularity is 0, and counts those that it draws from. The search must have no boosts.

@@ -71,7 +71,7 @@ impl ItemTable {
         }
         match &request.source {
             RetrievalSource::Model { version, query } => self.index(*version)?.retriever().score_scale(query),
-            RetrievalSource::Scored(_) => Ok(GIVEN_SCORES_SCALE),
+            RetrievalSource::Scored(_) | RetrievalSource::Latest { .. } => Ok(GIVEN_SCORES_SCALE),
             _ => Ok(POPULARITY_SCALE),
         }
     }

@@ -73,7 +73,7 @@ export function DaysCard({ scope, figures }: ResultCardProps) {
   );
 }
 
-function DaysChart({ rows, figure: { label, read, readShop, format } }: { rows: ResultRow[]; figure: Figure }) {
+function DaysChart({ rows, figure: { label, read, readShop, format, isGoal } }: { rows: ResultRow[]; figure: Figure }) {
   const series: ChartSeries[] = [
     {
       label: readShop ? `Attributed ${label.charAt(0).toLowerCase()}${label.slice(1)}` : label,
@@ -82,7 +82,7 @@ function DaysChart({ rows, figure: { label, read, readShop, format } }: { rows: 
     },
   ];
   if (readShop) {
-    series.push({ label: "Whole shop", color: "series-5", values: rows.map(readShop) });
+    series.push({ label: isGoal ? "Whole site" : "Whole shop", color: "series-5", values: rows.map(readShop) });
   }
   const x = rows.map((row) => Date.parse(row.day!));
   return <LineChart label={`${label} by day`} x={x} isDaily series={series} formatValue={format} />;

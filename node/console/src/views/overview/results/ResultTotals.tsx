@@ -18,6 +18,7 @@ interface ResultTotalsProps {
 export function ResultTotals({ total, figures }: ResultTotalsProps) {
   const rate = clickRate(total);
   const revenues = figures.filter((figure) => figure.currency !== undefined).reverse();
+  const goal = figures.find((figure) => figure.isGoal);
   return (
     <div className="columns narrow results-totals">
       {revenues.map(({ label, currency, read, readShop }) => (
@@ -33,6 +34,13 @@ export function ResultTotals({ total, figures }: ResultTotalsProps) {
           label="Attributed orders"
           value={formatTotal(total.orders)}
           detail={describeShare(total.orders, total.shop_orders, formatTotal)}
+        />
+      )}
+      {goal && (
+        <Stat
+          label={`Attributed ${goal.label.toLowerCase()}`}
+          value={formatTotal(total.goal ?? 0)}
+          detail={describeShare(total.goal ?? 0, total.site_goal ?? 0, formatTotal, "site")}
         />
       )}
       <Stat
@@ -54,9 +62,9 @@ function formatRevenue(revenue: number): string {
   return revenue < MAX_AMOUNT_WITH_CENTS ? formatAmount(revenue) : formatTotal(revenue);
 }
 
-function describeShare(part: number, whole: number, format: (value: number) => string): string {
+function describeShare(part: number, whole: number, format: (value: number) => string, owner = "shop"): string {
   const share = whole > 0 ? `${formatPercent(part / whole, 1)} of` : "Of";
-  return `${share} the shop’s ${format(whole)}`;
+  return `${share} the ${owner}’s ${format(whole)}`;
 }
 
 /** `notes` are sentences of the API. */

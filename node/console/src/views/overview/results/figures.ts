@@ -1,7 +1,7 @@
 // The figures of the results: which of them suit a site, and how each is read and shown.
 
 import type { ResultRow, ResultsReport } from "@docent/client";
-import { formatAmount, formatCurrency, formatPercent, NO_VALUE } from "@/lib/format";
+import { formatAmount, formatCurrency, formatName, formatPercent, NO_VALUE } from "@/lib/format";
 import type { Column } from "@/ui";
 
 export interface Figure {
@@ -13,9 +13,10 @@ export interface Figure {
   format(value: number): string;
   /** Set for revenue. It is null for amounts that state no currency. */
   currency?: string | null;
+  isGoal?: boolean;
 }
 
-type ReportTotals = Pick<ResultsReport, "total" | "currency" | "converted_currencies">;
+type ReportTotals = Pick<ResultsReport, "total" | "currency" | "converted_currencies" | "goal">;
 
 const FIGURES_ON_PHONE = 3;
 
@@ -44,11 +45,14 @@ export function clickRate({ clicks, impressions }: ResultRow): number | null {
   return impressions > 0 && clicks <= impressions ? clicks / impressions : null;
 }
 
-/** Returns the figures that a site has, with the most important last. A site that sells nothing ends with clicks. */
+/** Returns the figures that a site has, with the most important last. A site that sells nothing ends with its goal. */
 export function chooseFigures(report: ReportTotals): Figure[] {
   const { total, currency = null } = report;
   const otherCurrencies = findCurrenciesApart(report);
   const figures = [LISTS, IMPRESSIONS, CLICK_RATE, CLICKS];
+  if (report.goal) {
+    figures.push(goalFigure(report.goal));
+  }
   if (total.shop_orders > 0 || total.orders > 0) {
     figures.push(ORDERS);
   }
@@ -58,6 +62,17 @@ export function chooseFigures(report: ReportTotals): Figure[] {
     figures.push({ ...REVENUE, label, currency });
   }
   return figures;
+}
+
+/** Returns the figure for a schema's goal, such as `subscribe` or `watch.value`. */
+function goalFigure(goal: string): Figure {
+  return {
+    label: formatName(goal.replace(".", " ")),
+    read: (row) => row.goal ?? 0,
+    readShop: (row) => row.site_goal ?? 0,
+    format: formatNumber,
+    isGoal: true,
+  };
 }
 
 /** Returns the currencies whose amounts are not in `revenue`. */

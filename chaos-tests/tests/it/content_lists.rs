@@ -110,7 +110,7 @@ fn check_own_items(client: &NodeClient) {
 }
 
 fn check_because_you_viewed(client: &NodeClient) {
-    let row = json!({ "list": "because_you_viewed", "n": 3 });
+    let row = json!({ "list": "because_you_viewed", "n": 2 });
     let page = must(client.post("/v1/recommend:rows", &json!({ "user_id": "ada", "rows": [row, row] })));
     let [first, second] = [0, 1].map(|row| &page["results"][row]["answer"]);
     assert_eq!(first["source_item"]["title"], "About telescope, part 1", "{page}");
@@ -165,9 +165,8 @@ fn check_values(client: &NodeClient) {
         let request = json!({ "values": { "by": "category", "related_to": section }, "n": 1 });
         assert_eq!(values_of(&recommend(client, &request)), [related]);
     }
-    let for_item = json!({ "list": "similar", "item_ids": ["space-3"], "values": { "by": "author" }, "n": 2 });
-    let authors = recommend(client, &for_item);
-    assert_eq!(BTreeSet::from_iter(values_of(&authors)), BTreeSet::from(["space desk 0", "space desk 1"]));
+    let for_item = json!({ "list": "similar", "item_ids": ["space-3"], "values": { "by": "author" }, "n": 1 });
+    assert_eq!(values_of(&recommend(client, &for_item)), ["space desk 1"]);
 }
 
 fn check_scenarios(client: &NodeClient) {

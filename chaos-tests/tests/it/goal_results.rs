@@ -52,6 +52,7 @@ fn a_click_on_an_exported_list_is_credited_to_its_scenario() {
     let popular = item_ids(&must(client.get("/v1/popular?n=1000")));
     let items = Vec::from_iter(popular.iter().map(|id| json!({ "item_id": id, "title": format!("Story {id}") })));
     must(client.put("/v1/items", &json!({ "items": items })));
+    cluster.run_cli(&["train", "--wait"]).unwrap();
     must(client.put("/v1/scenarios/newsletter", &json!({ "n": 2, "include_seen": true })));
 
     let printed = cluster.run_cli(&["export", "recommendations", "--scenario", "newsletter", "--details"]).unwrap();

@@ -170,6 +170,8 @@ fn the_pseudonymous_roles_name_users_only_by_pseudonym() {
     for (user_id, status) in [("ann", 403), (pseudonym.as_str(), 200)] {
         for request in [
             buy_again(user_id),
+            json!({ "user_id": user_id, "list": "recently_viewed" }),
+            json!({ "user_id": user_id, "text": "lamp" }),
             json!({ "user_id": user_id, "filter": "id in history", "include_seen": true }),
             json!({ "item_ids": ["lamp"], "filter": format!("seller == '{user_id}'") }),
         ] {

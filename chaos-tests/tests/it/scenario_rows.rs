@@ -16,7 +16,8 @@ fn a_browser_gets_the_row_that_its_scenario_or_arm_chooses() {
     };
 
     let full_page = json!({ "session_id": "s", "item_id": "desk", "item_ids": ["lamp"] });
-    for list in ["recommendations", "similar", "bought_together", "buy_again", "popular", "trending"] {
+    let shop_lists = ["recommendations", "similar", "bought_together", "buy_again", "popular", "trending"];
+    for list in shop_lists.into_iter().chain(["recently_viewed", "continue", "because_you_viewed", "latest"]) {
         save(json!({ "list": list }));
         for request in [json!({}), json!({ "item_id": "invented" }), full_page.clone()] {
             assert_eq!(row(request)["list"], list);

@@ -79,6 +79,11 @@ describe("with a real node", () => {
     assert.match(idsOf(await client.similar("tent-1", { n: 1 }))[0], /^tent-/);
     assert.deepEqual(idsOf(await client.boughtTogether(["camera-0", "camera-3"], { n: 1 })), ["card"]);
     assert.deepEqual(idsOf(await client.buyAgain("u0")).sort(), ["camera-0", "card"]);
+    await client.events.send([{ user_id: "viewer", item_id: "tent-1", type: "watch", value: 0.5 }]);
+    assert.deepEqual(idsOf(await client.recentlyViewed("viewer")), ["tent-1"]);
+    assert.equal((await client.unfinished("viewer")).items[0].progress, 0.5);
+    assert.equal((await client.becauseYouViewed("viewer")).source_item.item_id, "tent-1");
+    assert.equal((await client.latest()).list, "latest");
     await eventually(async () => {
       const lists = [client.popular({ n: 2 }), client.trending({ n: 2, window: "4w" }), client.onboarding({ n: 2 })];
       assert.equal((await Promise.all(lists)).flatMap(idsOf).length, 6);

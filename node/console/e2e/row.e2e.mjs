@@ -215,4 +215,28 @@ describe("a row in a page of another origin", () => {
     const { page } = await openShop(snippet);
     await page.getByRole("region", { name: 'Our "best"' }).getByRole("link", { name: "Lamp €19.50" }).waitFor();
   });
+
+  it("shows how far a visitor has come, and names in its heading the item that a row is about", async () => {
+    await backend.scenarios.put("resume", { list: "continue" });
+    await backend.scenarios.put("because", { list: "because_you_viewed" });
+    const readers = Array.from({ length: 30 }, (_, number) => `reader-${number}`);
+    await backend.events.send(
+      readers.flatMap((user_id) => [HOSTILE_ID, "lamp"].map((id) => ({ user_id, item_id: id }))),
+    );
+    await backend.train({}, { timeoutMs: TIMEOUT_MS });
+
+    const tag = scriptTag('data-consent="granted" data-heading="More like {title}"');
+    const { page } = await openShop(tag.replace('"home"', '"resume"') + tag.replace('"home"', '"because"'));
+    await page.locator('docent-row[data-state="empty"]').nth(1).waitFor({ state: "attached" });
+    const [cookie] = await page.context().cookies(shopOrigin);
+    await backend.events.send([
+      { user_id: `publishable:${cookie.value}`, item_id: HOSTILE_ID, type: "view", value: 0.5 },
+    ]);
+    await page.reload();
+    assert.equal(await page.getByRole("progressbar").evaluate((bar) => bar.value), 0.5);
+    await page
+      .getByRole("region", { name: `More like ${MARKUP}` })
+      .getByText("Lamp")
+      .waitFor();
+  });
 });

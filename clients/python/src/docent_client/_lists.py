@@ -94,6 +94,7 @@ class Recommendation:
         main_reason: With `explain=True`, why the item is in the list. Its `text` can be shown as it is.
         formula_factor: With `explain=True`, the factor that `boost_formula` gave the item.
         features: With `features=True`, the values of the ranker's features by name.
+        progress: In a list of the user's own items, the share of it that they have reached, if that is known.
     """
 
     id: str
@@ -108,6 +109,7 @@ class Recommendation:
     main_reason: types.MainReason | None = None
     formula_factor: float | None = None
     features: Mapping[str, float] = field(default_factory=dict)
+    progress: float | None = None
 
 
 def _to_recommendation(position: int, entry: types.RecommendedItem) -> Recommendation:
@@ -125,6 +127,7 @@ def _to_recommendation(position: int, entry: types.RecommendedItem) -> Recommend
         main_reason=entry.get("main_reason"),
         formula_factor=entry.get("formula_factor"),
         features={feature["name"]: feature["value"] for feature in entry.get("features") or []},
+        progress=entry.get("progress"),
     )
 
 

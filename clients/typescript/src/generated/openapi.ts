@@ -1963,6 +1963,7 @@ export interface components {
     /** @description One arm's differences from the control at one time. */
     ArmDifferences: {
       clicks: components["schemas"]["MetricDifference"];
+      goal?: components["schemas"]["MetricDifference"] | null;
       /** @description Name of the arm. */
       name: string;
       purchases: components["schemas"]["MetricDifference"];
@@ -2335,8 +2336,10 @@ export interface components {
       candidates?: components["schemas"]["BatchId"][] | null;
       /** @description Limits on items that share a value; at most 4. */
       caps?: components["schemas"]["BatchCap"][] | null;
-      /** @description For `popular` and `trending`: the category of the items. */
+      /** @description For `popular`, `trending` and `latest`: the category of the items. */
       category?: string | null;
+      /** @description Finds similar items by their content alone, whoever has liked them. Default: false. */
+      content_only?: boolean | null;
       /** @description Context of the request, with the same keys that events have. `place` is a latitude and a longitude. */
       context?: {
         [key: string]: components["schemas"]["AttributeValue"];
@@ -2353,7 +2356,7 @@ export interface components {
        * @description Prefers items that differ from those above them in the page. Default: 0. Must be a number from 0 to 1.
        */
       diversity?: number | null;
-      /** @description For `buy_again`: the event types that count instead of purchases, such as `play`. */
+      /** @description For the lists of a user's own items: the event types that count instead of the usual ones, such as `play`. */
       event_types?: string[] | null;
       /** @description A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored. */
       events?: components["schemas"]["BatchBasketEvent"][] | null;
@@ -2415,6 +2418,8 @@ export interface components {
       shown?: boolean | null;
       /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. Must be a name of 1 to 64 bytes. */
       store?: string | null;
+      /** @description Lists the items that match this text, such as a wish or a page that is not in the catalog. It is not stored. */
+      text?: string | null;
       /**
        * Format: double
        * @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. Must be a number from 0 to 1.
@@ -2423,6 +2428,7 @@ export interface components {
       user_id?: components["schemas"]["BatchId"] | null;
       /** @description The user's vector, for a version with imported vectors of the same length. It needs no `user_id`. */
       user_vector?: number[] | null;
+      values?: components["schemas"]["BatchValuesRequest"] | null;
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
       window?: string | null;
     };
@@ -2448,6 +2454,18 @@ export interface components {
       condition?: string | null;
       from?: components["schemas"]["TextTimestamp"] | null;
       until?: components["schemas"]["TextTimestamp"] | null;
+    };
+    /** @description `ValuesRequest` in a batch. The same limits apply, but an entry that breaks one gets an error as its result, and the request succeeds. */
+    BatchValuesRequest: {
+      /** @description Name of an item attribute, or `category`. */
+      by: string;
+      /**
+       * Format: int64
+       * @description Number of items in the row of each of the first 10 values. Default: 0.
+       */
+      items_per_value?: number | null;
+      /** @description A value of that field. The list then has the values that are related to it. */
+      related_to?: string | null;
     };
     /**
      * @description Items that are never recommended to a user.
@@ -3637,6 +3655,8 @@ export interface components {
        * @description End, in milliseconds since 1970.
        */
       ended_ms?: number | null;
+      /** @description What the metric `goal` counts, such as `subscribe`. It is null unless the schema had a goal at the start. */
+      goal?: string | null;
       guardrail?: components["schemas"]["ExperimentMetric"] | null;
       /** @description Differences from the control over time, oldest first. The last entry has the current figures. */
       history: components["schemas"]["ExperimentHistoryPoint"][];
@@ -3659,6 +3679,8 @@ export interface components {
       sample_ratio: components["schemas"]["SampleRatio"];
       /** @description The scenario to whose requests the experiment is limited. */
       scenario?: string | null;
+      /** @description The metrics that a report for people should show. They leave out purchases and revenue while there are none. */
+      shown_metrics?: components["schemas"]["ExperimentMetric"][];
       /**
        * Format: int64
        * @description Start, in milliseconds since 1970.
@@ -3678,6 +3700,7 @@ export interface components {
       clicks: components["schemas"]["ArmMetric"];
       /** @description Changes with everything that a roll-out of the arm would copy, activate or replace. Send it as `if_fingerprint`. */
       fingerprint?: string;
+      goal?: components["schemas"]["ArmMetric"] | null;
       /** @description Name of the arm. */
       name: string;
       purchases: components["schemas"]["ArmMetric"];
@@ -3757,10 +3780,10 @@ export interface components {
       users: number;
     };
     /**
-     * @description A quantity that is measured for each user. `clicks`: recommended items that received a positive event. `purchases`: purchases of clicked items. `revenue`: their value. `total_revenue`: the value of all purchases since the user's first list, clicked or not. Refunds are subtracted from all three.
+     * @description A quantity that is measured for each user. `clicks`: recommended items that received a positive event. `purchases`: purchases of clicked items. `revenue`: their value. `total_revenue`: the value of all purchases since the user's first list, clicked or not. Refunds are subtracted from all three. `goal`: all events of the schema's goal since the user's first list.
      * @enum {string}
      */
-    ExperimentMetric: "clicks" | "purchases" | "revenue" | "total_revenue";
+    ExperimentMetric: "clicks" | "purchases" | "revenue" | "total_revenue" | "goal";
     /**
      * @description Kind of verdict. `invalid`: the arms do not have their planned shares of the users.
      *
@@ -4444,7 +4467,7 @@ export interface components {
       sampled_items: number;
     };
     /**
-     * @description Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own purchases, a pin, or exploration.
+     * @description Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own events, its date, a match with a text or a search, a pin, or exploration.
      *
      *     Values: `model`, `popular`, `similar`, `bought_together`, `history`, `pinned`, `explored`, `trial`, `search`.
      * @enum {string}
@@ -4632,12 +4655,12 @@ export interface components {
       keys: components["schemas"]["ApiKey"][];
     };
     /**
-     * @description Kind of list. `bought_together` takes a cart in `item_ids`, and `similar` takes one id there. `buy_again` needs `user_id`, which is optional for those two, `popular` and `trending`. Only a scenario can have `none`.
+     * @description Kind of list. `bought_together` takes a cart in `item_ids`, and `similar` takes one id there. `buy_again`, `recently_viewed`, `continue` and `because_you_viewed` need a user, who is optional for the others. Only a scenario can have `none`.
      *
-     *     Values: `recommendations`, `bought_together`, `buy_again`, `similar`, `popular`, `trending`, `none`.
+     *     Values: `recommendations`, `bought_together`, `buy_again`, `similar`, `popular`, `trending`, `none`, `recently_viewed`, `continue`, `because_you_viewed`, `latest`.
      * @enum {string}
      */
-    ListKind: "recommendations" | "bought_together" | "buy_again" | "similar" | "popular" | "trending" | "none";
+    ListKind: "recommendations" | "bought_together" | "buy_again" | "similar" | "popular" | "trending" | "none" | "recently_viewed" | "continue" | "because_you_viewed" | "latest";
     /** @description The model versions that the cluster retains. */
     ListModelsResponse: {
       /** @description Models, ordered by version. */
@@ -5554,8 +5577,10 @@ export interface components {
       candidates?: components["schemas"]["Id"][] | null;
       /** @description Limits on items that share a value; at most 4. */
       caps?: components["schemas"]["Cap"][] | null;
-      /** @description For `popular` and `trending`: the category of the items. */
+      /** @description For `popular`, `trending` and `latest`: the category of the items. */
       category?: string | null;
+      /** @description Finds similar items by their content alone, whoever has liked them. Default: false. */
+      content_only?: boolean | null;
       /** @description Context of the request, with the same keys that events have. `place` is a latitude and a longitude. */
       context?: {
         [key: string]: components["schemas"]["AttributeValue"];
@@ -5572,7 +5597,7 @@ export interface components {
        * @description Prefers items that differ from those above them in the page. Default: 0. Must be a number from 0 to 1.
        */
       diversity?: number | null;
-      /** @description For `buy_again`: the event types that count instead of purchases, such as `play`. */
+      /** @description For the lists of a user's own items: the event types that count instead of the usual ones, such as `play`. */
       event_types?: string[] | null;
       /** @description A session to recommend for, instead of `item_ids`: at most 200 events, oldest first. They are not stored. */
       events?: components["schemas"]["BasketEvent"][] | null;
@@ -5634,6 +5659,8 @@ export interface components {
       shown?: boolean | null;
       /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. Must be a name of 1 to 64 bytes. */
       store?: string | null;
+      /** @description Lists the items that match this text, such as a wish or a page that is not in the catalog. It is not stored. */
+      text?: string | null;
       /**
        * Format: double
        * @description Largest fraction of positions that go to items whose click rate is still uncertain, once impressions or clicks on lists arrive. Default: 0.2, but 0 with `exploration` or `candidates`. Must be a number from 0 to 1.
@@ -5642,6 +5669,7 @@ export interface components {
       user_id?: components["schemas"]["Id"] | null;
       /** @description The user's vector, for a version with imported vectors of the same length. It needs no `user_id`. */
       user_vector?: number[] | null;
+      values?: components["schemas"]["ValuesRequest"] | null;
       /** @description Counts only the likes of this much time before now. Default: 1d for trending items; all time for popular items, favouring recent likes. Must be hours, days or weeks, such as 1h, 7d or 2w, up to 3660d. */
       window?: string | null;
     };
@@ -5712,11 +5740,14 @@ export interface components {
       scenario?: components["schemas"]["ScenarioRef"] | null;
       /** @description Token for the next query's `session`. */
       session: string;
+      source_item?: components["schemas"]["Item"] | null;
       /**
        * Format: float
        * @description Time that the node took, in milliseconds.
        */
       took_ms: number;
+      /** @description Values, best first, if the request set `values`. `items` then has the items of all their rows. */
+      values?: components["schemas"]["RecommendedValue"][];
       /** @description Parts of the request that had no effect, and the reason for a short list. */
       warnings: string[];
     };
@@ -5821,6 +5852,11 @@ export interface components {
        * @description With `exploration`: the probability of this item in this position, given the items above it.
        */
       probability?: number | null;
+      /**
+       * Format: float
+       * @description For `continue` and `recently_viewed`: the share of the item that the user has reached, if it is known.
+       */
+      progress?: number | null;
       /** @description Reasons, strongest first. Empty unless the request set `explain`. */
       reasons: components["schemas"]["Reason"][];
       /**
@@ -5830,6 +5866,18 @@ export interface components {
       score: number;
       /** @description Origin of the item. */
       source: components["schemas"]["ItemSource"];
+    };
+    /** @description A recommended value of a field. */
+    RecommendedValue: {
+      /** @description Ids of the items in the value's row, best first. The response's `items` has their metadata. */
+      item_ids: string[];
+      /**
+       * Format: float
+       * @description Score from 0 to 1, which is comparable only within one response.
+       */
+      score: number;
+      /** @description The value as the items have it. */
+      value: string;
     };
     /** @description A row that is not imported. */
     RejectedLine: {
@@ -5905,6 +5953,11 @@ export interface components {
       /** @description The day in UTC, if the rows are by day. */
       day?: string | null;
       /**
+       * Format: double
+       * @description The credited events of the report's `goal`, or the sum of their values if that is the goal.
+       */
+      goal?: number;
+      /**
        * Format: int64
        * @description The reported impressions of the lists' items.
        */
@@ -5947,6 +6000,11 @@ export interface components {
        * @description The value of those orders, net of refunds.
        */
       shop_revenue: number;
+      /**
+       * Format: double
+       * @description The same for all events of the goal on the row's day, or else in the period.
+       */
+      site_goal?: number;
     };
     /** @description What lists have earned in a period, beside the whole shop. */
     ResultsReport: {
@@ -5966,9 +6024,13 @@ export interface components {
       currency?: string | null;
       /** @description The first day of the period in UTC, as `YYYY-MM-DD`. */
       first_day: string;
+      /** @description What the rows' `goal` counts: the schema's goal, such as `subscribe`. It is null if that is a purchase or absent. */
+      goal?: string | null;
+      /** @description False if the period has no purchase at all. A report for people should then leave out orders and revenue. */
+      has_orders?: boolean;
       /** @description The last day of the period, inclusive. */
       last_day: string;
-      /** @description The rows, by day and then by descending revenue. */
+      /** @description The rows, by day and then by descending revenue, goal and clicks. */
       rows: components["schemas"]["ResultRow"][];
       /** @description The whole period, for all lists or for those of the requested scenario. */
       total: components["schemas"]["ResultRow"];
@@ -5981,8 +6043,8 @@ export interface components {
     ResultsWarning: {
       /**
        * @description One of `missing_shard`, `outdated`, `more_rows`, `incomplete_items`, `unknown_scenario`, `no_impressions`,
-       *     `no_clicks`, `no_purchases`, `unpriced_purchases`, `browser_purchases`, `unproven_events` and
-       *     `mixed_currencies`. More may be added.
+       *     `no_clicks`, `no_goal_events`, `no_purchases`, `unpriced_purchases`, `browser_purchases`, `unproven_events`
+       *     and `mixed_currencies`. More may be added.
        */
       kind: string;
       /** @description What is missing, and what to do about it. */
@@ -6039,6 +6101,8 @@ export interface components {
       boost_formula?: string | null;
       /** @description Limits on items that share a value; at most 4. */
       caps?: components["schemas"]["Cap"][] | null;
+      /** @description Finds similar items by their content alone, whoever has liked them. Default: false. */
+      content_only?: boolean | null;
       /**
        * Format: double
        * @description Prefers items that differ from those above them in the page. Default: 0. Must be a number from 0 to 1.
@@ -7107,6 +7171,18 @@ export interface components {
       /** @description As many numbers as each item's vector has. */
       vector: number[];
     };
+    /** @description Which values to list. */
+    ValuesRequest: {
+      /** @description Name of an item attribute, or `category`. */
+      by: string;
+      /**
+       * Format: int32
+       * @description Number of items in the row of each of the first 10 values. Default: 0.
+       */
+      items_per_value?: number | null;
+      /** @description A value of that field. The list then has the values that are related to it. */
+      related_to?: string | null;
+    };
   };
   responses: never;
   parameters: never;
@@ -7144,6 +7220,7 @@ export type BatchPin = components['schemas']['BatchPin'];
 export type BatchRecommendRequest = components['schemas']['BatchRecommendRequest'];
 export type BatchReserve = components['schemas']['BatchReserve'];
 export type BatchRuleCondition = components['schemas']['BatchRuleCondition'];
+export type BatchValuesRequest = components['schemas']['BatchValuesRequest'];
 export type BlockList = components['schemas']['BlockList'];
 export type Boost = components['schemas']['Boost'];
 export type BrowserSdkDestination = components['schemas']['BrowserSdkDestination'];
@@ -7330,6 +7407,7 @@ export type RecommendRowsRequest = components['schemas']['RecommendRowsRequest']
 export type RecommendationHistory = components['schemas']['RecommendationHistory'];
 export type RecommendationStoreSettings = components['schemas']['RecommendationStoreSettings'];
 export type RecommendedItem = components['schemas']['RecommendedItem'];
+export type RecommendedValue = components['schemas']['RecommendedValue'];
 export type RejectedLine = components['schemas']['RejectedLine'];
 export type Replica = components['schemas']['Replica'];
 export type ReplicaMove = components['schemas']['ReplicaMove'];
@@ -7384,6 +7462,7 @@ export type User = components['schemas']['User'];
 export type UserChange = components['schemas']['UserChange'];
 export type UserExport = components['schemas']['UserExport'];
 export type UserVector = components['schemas']['UserVector'];
+export type ValuesRequest = components['schemas']['ValuesRequest'];
 export type $defs = Record<string, never>;
 export interface operations {
   get_health: {
@@ -8217,6 +8296,8 @@ export interface operations {
         shown?: boolean;
         /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
         store?: string;
+        /** @description Finds similar items by their content alone, whoever has liked them. Default: false. */
+        content_only?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -8990,6 +9071,8 @@ export interface operations {
         shown?: boolean;
         /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
         store?: string;
+        /** @description Finds similar items by their content alone, whoever has liked them. Default: false. */
+        content_only?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -9102,6 +9185,8 @@ export interface operations {
         shown?: boolean;
         /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
         store?: string;
+        /** @description Finds similar items by their content alone, whoever has liked them. Default: false. */
+        content_only?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -9760,6 +9845,8 @@ export interface operations {
         shown?: boolean;
         /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
         store?: string;
+        /** @description Finds similar items by their content alone, whoever has liked them. Default: false. */
+        content_only?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -10099,6 +10186,8 @@ export interface operations {
         shown?: boolean;
         /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
         store?: string;
+        /** @description Finds similar items by their content alone, whoever has liked them. Default: false. */
+        content_only?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -11219,6 +11308,8 @@ export interface operations {
         shown?: boolean;
         /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
         store?: string;
+        /** @description Finds similar items by their content alone, whoever has liked them. Default: false. */
+        content_only?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -11696,6 +11787,8 @@ export interface operations {
         shown?: boolean;
         /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
         store?: string;
+        /** @description Finds similar items by their content alone, whoever has liked them. Default: false. */
+        content_only?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */
@@ -12077,6 +12170,8 @@ export interface operations {
         shown?: boolean;
         /** @description Code of a store or market. Only the items that it lists are returned, and its attributes, such as `price` and `in_stock`, replace the catalog's in rules and in the response. */
         store?: string;
+        /** @description Finds similar items by their content alone, whoever has liked them. Default: false. */
+        content_only?: boolean;
         /** @description Id of an item to exclude; can be repeated while the query is below 64 KiB */
         exclude_ids?: string[];
         /** @description Name of a scenario. Its filter also applies, and its other rules are defaults */

@@ -35,6 +35,10 @@ const MAX_SEED_ITEMS: u32 = 20;
 const HALF_VOTE_RANK: f32 = 20.0;
 /// What all candidates together count, in votes of the newest own item.
 const CANDIDATES_WEIGHT: f32 = 10.0;
+/// The number of popular items that show how common each value is.
+const BACKGROUND_ITEMS: u32 = 200;
+/// The share of the votes at which a related value that no popular item has scores a half. Fewer votes may be chance.
+const RELATED_PRIOR_SHARE: f32 = 0.05;
 
 /// Resolves the field whose values a request asks for.
 ///
@@ -69,18 +73,28 @@ pub(crate) async fn request_for_related(
     value: &str,
     report: &mut QueryReport,
 ) -> RecommendRequest {
-    let scan = ScanRequest {
-        retrieval_source: &RetrievalSource::Popular(PopularitySearch::default()),
-        limit: MAX_SEED_ITEMS,
-        excluded: &ExcludedItems::default(),
-        scan_filter: &ScanFilter { filter: has_value(operand, value), boosts: Vec::new() },
-        variant_context: None,
-    };
-    let seeds = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(30)).await;
+    let seeds = popular_items(context, has_value(operand, value), MAX_SEED_ITEMS, report).await;
     // The last entry of a basket counts most.
-    let events = seeds.into_iter().rev().map(|seed| BasketEvent::like(seed.item_id)).collect();
+    let events = seeds.into_iter().rev().map(BasketEvent::like).collect();
     let subject = QuerySubject::Basket(events, context.request.user_id().cloned());
     RecommendRequest { subject, ..RecommendRequest::clone(&context.request) }
+}
+
+async fn popular_items(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    filter: ItemFilter,
+    limit: u32,
+    report: &mut QueryReport,
+) -> Vec<ItemId> {
+    let scan = ScanRequest {
+        retrieval_source: &RetrievalSource::Popular(PopularitySearch::default()),
+        limit,
+        excluded: &ExcludedItems::default(),
+        scan_filter: &ScanFilter { filter, boosts: Vec::new() },
+        variant_context: None,
+    };
+    let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(30)).await;
+    hits.into_iter().map(|hit| hit.item_id).collect()
 }
 
 /// Returns the best values, without their rows.
@@ -99,16 +113,21 @@ pub(crate) async fn rank_values(
     let limit = (CANDIDATES_PER_VALUE * context.page_size).clamp(MIN_VOTING_CANDIDATES, MAX_RESPONSE_ITEMS);
     let candidates = retrieve_candidates(context, query, filter, &[], limit, 0, report).await?;
     let mut candidate_ids = Vec::from_iter(candidates.into_iter().map(|candidate| candidate.item_id));
+    let mut background_ids = Vec::new();
     if wanted.related_to.is_some() {
         // What is merely popular is related to nothing.
         candidate_ids.retain(|item_id| !report.backfilled_items.contains(item_id));
+        background_ids = popular_items(context, ItemFilter::default(), BACKGROUND_ITEMS, report).await;
     }
     let own_ids = eligible_own_items(context, query, report).await?;
 
-    let all_ids = own_ids.iter().chain(&candidate_ids).cloned();
+    let all_ids = own_ids.iter().chain(&candidate_ids).chain(&background_ids).cloned();
     let values_by_item = read_values(context, &wanted.by, operand, all_ids, report).await?;
     let mut ranking = count_votes(&own_ids, &candidate_ids, &values_by_item);
-    ranking.retain(|entry| wanted.related_to.as_ref() != Some(&entry.value));
+    if let Some(related_to) = &wanted.related_to {
+        ranking.retain(|entry| entry.value != *related_to);
+        rank_by_lift(&mut ranking, &count_votes(&[], &background_ids, &values_by_item));
+    }
     ranking.truncate(context.page_size as usize);
     if ranking.is_empty() {
         report.warn(format!("no values: none of the list's items has a value for {}", wanted.by));
@@ -209,6 +228,17 @@ fn count_votes(
     ranking
 }
 
+/// Scores each value by how far its share of the votes exceeds its share in the `background`. The most common values
+/// would otherwise be related to all others.
+fn rank_by_lift(ranking: &mut [RecommendedValue], background: &[RecommendedValue]) {
+    let usual_shares = BTreeMap::from_iter(background.iter().map(|entry| (&entry.value, entry.score)));
+    for entry in &mut *ranking {
+        let usual_share = usual_shares.get(&entry.value).copied().unwrap_or(0.0);
+        entry.score /= entry.score + usual_share + RELATED_PRIOR_SHARE;
+    }
+    ranking.sort_by(|a, b| b.score.total_cmp(&a.score));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -227,5 +257,13 @@ mod tests {
     fn a_long_history_outweighs_the_candidates_and_a_short_one_does_not() {
         assert_eq!(best_value(1), "predicted");
         assert_eq!(best_value(40), "read");
+    }
+
+    #[test]
+    fn a_related_value_is_neither_one_that_most_items_have_nor_one_with_a_single_vote() {
+        let entry = |(value, score): (&str, f32)| RecommendedValue { value: value.into(), score, item_ids: Vec::new() };
+        let mut ranking = [("drama", 0.4), ("mystery", 0.2), ("western", 0.01)].map(entry);
+        rank_by_lift(&mut ranking, &[("drama", 0.5), ("mystery", 0.08)].map(entry));
+        assert_eq!(ranking.map(|entry| entry.value), ["mystery", "drama", "western"]);
     }
 }

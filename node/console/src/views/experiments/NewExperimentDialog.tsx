@@ -78,7 +78,13 @@ export function NewExperimentDialog({ onClose }: { onClose(): void }) {
   const metric = chosenMetric ?? defaults.data?.suggested_metric ?? "total_revenue";
   // Only a collection with a goal gets a forecast for it.
   const hasGoal = defaults.data?.metrics?.some((forecast) => forecast.metric === "goal");
-  const metrics = metricChoices(["total_revenue", "revenue", "clicks", "purchases", ...(hasGoal ? (["goal"] as const) : [])]);
+  const metrics = metricChoices([
+    "total_revenue",
+    "revenue",
+    "clicks",
+    "purchases",
+    ...(hasGoal ? (["goal"] as const) : []),
+  ]);
   const trusted = chosenTrusted ?? (defaults.data?.suggested_trust_browsers ? "browsers" : "backend");
   const settings = { ...setup, metric, attribution_window: attributionWindow, trust_browsers: trusted === "browsers" };
   const hasWeights = arms.every((arm) => Number(arm.weight) >= 1);

@@ -12,7 +12,9 @@ const DIRECTIONS: Record<DifferenceDirection, { label: string; tone: Tone }> = {
 };
 
 export function ResultsCard({ experiment }: { experiment: Experiment }) {
-  const otherMetrics = shownMetrics(experiment).map(({ value }) => value).filter((metric) => metric !== experiment.metric);
+  const otherMetrics = shownMetrics(experiment)
+    .map(({ value }) => value)
+    .filter((metric) => metric !== experiment.metric);
   return (
     <Card
       title="Results per user"
@@ -56,7 +58,11 @@ function MetricResults({ experiment, metric }: { experiment: Experiment; metric:
       header: "Result",
       kind: "number",
       cell: (arm) => (
-        <DirectionBadge comparison={figures(arm).comparison} isControl={arm === arms[0]} isTrustworthy={isTrustworthy} />
+        <DirectionBadge
+          comparison={figures(arm).comparison}
+          isControl={arm === arms[0]}
+          isTrustworthy={isTrustworthy}
+        />
       ),
     },
   ];

@@ -59,8 +59,8 @@ export function ExperimentNotices({ experiment }: { experiment: Experiment }) {
           stopped_ms != null &&
           guardrail != null && (
             <Notice key={name} tone="danger" title={`The guardrail stopped ${name}`}>
-              {metricLabel(guardrail, experiment.goal)} per user fell clearly below the control’s. Since {formatTime(stopped_ms)} its
-              users get what the control gets, and its figures are frozen.
+              {metricLabel(guardrail, experiment.goal)} per user fell clearly below the control’s. Since{" "}
+              {formatTime(stopped_ms)} its users get what the control gets, and its figures are frozen.
             </Notice>
           ),
       )}

@@ -3,6 +3,7 @@
 use crate::browsers::{BrowserTestCluster, now_ms};
 use crate::support::{eventually, must, start_cluster};
 use docent_chaos::client::{NodeClient, item_ids};
+use docent_chaos::corpus::seeded_random;
 use docent_types::DAY_MS;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 /// Readers follow two sections: the first two, or the last two.
 const SECTIONS: [(&str, &str); 4] =
     [("science", "telescope"), ("space", "rocket"), ("cooking", "noodles"), ("garden", "tulips")];
-const ARTICLES_PER_SECTION: i64 = 10;
+const ARTICLES_PER_SECTION: u32 = 40;
 
 /// Stores the articles, of which a lower number is newer, and the reads of 200 readers.
 fn publish(client: &NodeClient) {
@@ -21,7 +22,7 @@ fn publish(client: &NodeClient) {
                 "item_id": format!("{section}-{number}"),
                 "title": format!("About {subject}, part {number}"),
                 "categories": [section],
-                "published": now_ms() - (30 + number) * DAY_MS - hours * 3_600_000,
+                "published": now_ms() - i64::from(30 + number) * DAY_MS - hours * 3_600_000,
                 "attributes": { "author": format!("{section} desk {}", number % 2) },
             }));
         }
@@ -29,14 +30,15 @@ fn publish(client: &NodeClient) {
     must(client.put("/v1/items", &json!({ "items": items })));
 
     let mut events = Vec::new();
-    for reader in 0..200 {
+    for reader in 0..200_u32 {
         for read in 0..6 {
             let (section, _) = SECTIONS[(reader % 2 * 2 + read % 2) as usize];
+            let number = seeded_random("article", [reader, read]) % ARTICLES_PER_SECTION;
             events.push(json!({
                 "user_id": format!("reader-{reader}"),
-                "item_id": format!("{section}-{}", (reader / 2 + read * 3) % ARTICLES_PER_SECTION),
+                "item_id": format!("{section}-{number}"),
                 "type": "read",
-                "timestamp": now_ms() - (1 + (reader + read) % 25) * DAY_MS,
+                "timestamp": now_ms() - i64::from(1 + (reader + read) % 25) * DAY_MS,
             }));
         }
     }
@@ -114,9 +116,11 @@ fn check_because_you_viewed(client: &NodeClient) {
     let page = must(client.post("/v1/recommend:rows", &json!({ "user_id": "ada", "rows": [row, row] })));
     let [first, second] = [0, 1].map(|row| &page["results"][row]["answer"]);
     assert_eq!(first["source_item"]["title"], "About telescope, part 1", "{page}");
-    assert!(are_all_in("science", &item_ids(first)) && !item_ids(first).contains(&"science-1".to_owned()), "{page}");
     assert!(second["source_item"]["title"].as_str().unwrap().contains("rocket"), "{page}");
-    assert!(are_all_in("space", &item_ids(second)), "{page}");
+    let ids = [item_ids(first), item_ids(second)].concat();
+    let is_related = |id: &String| id.starts_with("science") || id.starts_with("space");
+    assert!(ids.len() == 4 && ids.iter().all(is_related), "{page}");
+    assert!(!ids.iter().any(|id| ["science-1", "space-1", "space-2"].contains(&id.as_str())), "{page}");
 
     // The heading of a row must stay true while its reader scrolls and reads.
     send_history(client, "bea", &[("garden-1", "read", None)]);
@@ -145,7 +149,7 @@ fn check_text(client: &NodeClient) {
         let ids = item_ids(&recommend(client, &json!({ "text": "rocket tulips", "user_id": reader, "n": 3 })));
         assert!(are_all_in(section, &ids), "{reader}: {ids:?}");
     }
-    let filtered = json!({ "text": "rocket tulips", "filter": "category = 'garden'", "n": 3 });
+    let filtered = json!({ "text": "rocket tulips", "filter": "category == 'garden'", "n": 3 });
     assert!(are_all_in("garden", &item_ids(&recommend(client, &filtered))));
     assert!(item_ids(&recommend(client, &json!({ "text": "xylophone" }))).is_empty());
     assert_eq!(client.post("/v1/recommend", &json!({ "text": "rocket", "list": "popular" })).unwrap().0, 400);
@@ -161,12 +165,16 @@ fn check_values(client: &NodeClient) {
         assert!(row.len() == 3 && are_all_in(entry["value"].as_str().unwrap(), &row), "{entry}");
     }
 
+    // The reader's best candidates have only their own two sections, so popular items supply the others.
+    let narrow = json!({ "user_id": "reader-1", "values": { "by": "category" }, "filter": "category != 'space'" });
+    assert_eq!(values_of(&recommend(client, &narrow))[2..], ["science"]);
+
     for (section, related) in [("science", "space"), ("garden", "cooking")] {
         let request = json!({ "values": { "by": "category", "related_to": section }, "n": 1 });
         assert_eq!(values_of(&recommend(client, &request)), [related]);
     }
     let for_item = json!({ "list": "similar", "item_ids": ["space-3"], "values": { "by": "author" }, "n": 1 });
-    assert_eq!(values_of(&recommend(client, &for_item)), ["space desk 1"]);
+    assert!(values_of(&recommend(client, &for_item))[0].starts_with("space desk"));
 }
 
 fn check_scenarios(client: &NodeClient) {

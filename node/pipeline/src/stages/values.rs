@@ -128,11 +128,40 @@ pub(crate) async fn rank_values(
         ranking.retain(|entry| entry.value != *related_to);
         rank_by_lift(&mut ranking, &count_votes(&[], &background_ids, &values_by_item));
     }
+    if wanted.related_to.is_none() && ranking.len() < context.page_size as usize {
+        let further_ids = backfill_items(context, query, operand, &ranking, limit, report).await;
+        let values_by_item = read_values(context, &wanted.by, operand, further_ids.iter().cloned(), report).await?;
+        let further = count_votes(&[], &further_ids, &values_by_item);
+        ranking.extend(further.into_iter().map(|entry| RecommendedValue { score: 0.0, ..entry }));
+    }
     ranking.truncate(context.page_size as usize);
     if ranking.is_empty() {
         report.warn(format!("no values: none of the list's items has a value for {}", wanted.by));
     }
     Ok(ranking)
+}
+
+/// Returns the best items of the query's backfill that have none of the `found` values. All of a user's best candidates
+/// may be from one category.
+async fn backfill_items(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    operand: &FieldOperand,
+    found: &[RecommendedValue],
+    limit: u32,
+    report: &mut QueryReport,
+) -> Vec<ItemId> {
+    let Some(channel) = query.channels.iter().find(|channel| channel.is_backfill) else { return Vec::new() };
+    let is_found = Predicate::TextIn(found.iter().map(|entry| entry.value.clone()).collect());
+    let scan = ScanRequest {
+        retrieval_source: &channel.retrieval_source,
+        limit,
+        excluded: &query.excluded,
+        scan_filter: &query.scan_filter(context, !ItemFilter::new(operand.clone(), is_found)),
+        variant_context: query.variant_context.as_deref(),
+    };
+    let hits = scan_item_shards(context.backend, scan, &mut report.coverage, context.partial_deadline(40)).await;
+    hits.into_iter().map(|hit| hit.item_id).collect()
 }
 
 /// Returns the user's recent likes or the basket's items, newest first, as far as the request's rules allow them.

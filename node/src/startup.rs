@@ -694,6 +694,7 @@ impl NodeDependencies {
             peer_client: shared.peer_client.clone(),
             hasher: shared.hasher,
             clock: self.platform.clock.clone(),
+            data_key: Arc::new(self.data_key.clone()),
             history_max: self.settings.serving.history_max,
             scan_pool: Arc::new(ScanPool::new(self.platform.threads)),
         })

@@ -97,6 +97,20 @@ struct Shop {
 }
 
 impl Shop {
+    fn start() -> Shop {
+        let ordered_ms = 1_000 * ((UNIX_EPOCH.elapsed().unwrap().as_secs() - 10 * 86_400) | 1);
+        Shop { cluster: start_single_node(), ordered_ms }
+    }
+
+    /// Returns the sorted items of a user's events.
+    fn items_of(&self, user: &str) -> Vec<String> {
+        let (_, page) = self.cluster.client(0).get(&format!("/v1/users/{user}/events")).unwrap();
+        let events = page["events"].as_array().into_iter().flatten();
+        let mut items = Vec::from_iter(events.map(|event| event["item_id"].as_str().unwrap().to_owned()));
+        items.sort();
+        items
+    }
+
     #[track_caller]
     fn send(&self, mut order: Value) -> String {
         order["timestamp"] = self.ordered_ms.into();
@@ -127,8 +141,8 @@ impl Shop {
 
 #[test]
 fn an_order_counts_as_paid_whichever_way_its_lines_and_refunds_arrive() {
-    let ordered_ms = 1_000 * ((UNIX_EPOCH.elapsed().unwrap().as_secs() - 10 * 86_400) | 1);
-    let shop = Shop { cluster: start_single_node(), ordered_ms };
+    let shop = Shop::start();
+    let ordered_ms = shop.ordered_ms;
     let client = shop.cluster.client(0);
 
     let order = |item: &str| json!({ "order_id": "A", "user_id": "ada", "lines": [{ "item_id": item, "paid": 40 }] });
@@ -190,4 +204,54 @@ fn an_order_counts_as_paid_whichever_way_its_lines_and_refunds_arrive() {
     shop.cluster.run_cli(&["imports", "undo", &number.to_string()]).unwrap();
     shop.assert_revenue(111.0);
     assert_eq!(["cleo", "eve"].map(|user| client.get(&format!("/v1/users/{user}/orders/C")).unwrap().0), [200, 404]);
+}
+
+#[test]
+fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_browser() {
+    let shop = Shop::start();
+    let client = shop.cluster.client(0);
+    let bought = |subject: Value| {
+        let mut request = subject;
+        (request["scenario"], request["deadline_ms"]) = (json!("again"), json!(10_000));
+        let list = must(client.post("/v1/recommend", &request));
+        Vec::from_iter(list["items"].as_array().unwrap().iter().map(|item| item["item_id"].to_string()))
+    };
+    let view = |session: &str| client.ingest(&[json!({ "session_id": session, "item_id": "cap", "type": "view" })]);
+    let log_in =
+        |user: &str, from: &str| must(client.post(&format!("/v1/users/{user}/merge"), &json!({ "from": from })));
+    let header = "order_id,customer_id,visitor_id,item_id,quantity,price";
+    must(client.put("/v1/scenarios/again", &json!({ "kind": "buy_again", "fallback": "none" })));
+
+    // One session has the number of a stored order, and another one that of a later order.
+    shop.import("shop.csv", header, &["1001,,,test,1,10", "1003,zoe,,mug,1,1"]);
+    assert_eq!(bought(json!({ "user_id": "zoe" })), ["\"mug\""]);
+    assert_eq!(bought(json!({ "session_id": "1001" })), [""; 0]);
+    client.ingest(&[json!({ "session_id": "1001", "item_id": "mug", "type": "purchase" })]).unwrap();
+    assert_eq!(bought(json!({ "session_id": "1001" })), ["\"mug\""]);
+    view("1002").unwrap();
+    log_in("ada", "session:1001");
+    log_in("ben", "session:1002");
+    for price in [20, 30] {
+        shop.import("shop.csv", header, &[&format!("1001,,,test,1,{price}"), &format!("1002,,,test,1,{price}")]);
+    }
+    assert_eq!(["ada", "ben"].map(|user| shop.items_of(user)), [["mug"], ["cap"]]);
+    shop.assert_revenue(61.0);
+
+    // A guest orders before the customer of one browser, and after that of another.
+    let clicks = ["v", "w"].map(|id| json!({ "user_id": format!("publishable:{id}"), "item_id": "cap" }));
+    client.ingest(&clicks).unwrap();
+    shop.import("shop.csv", header, &["G1,,v,test,1,100", "C1,cleo,v,mug,1,1", "C2,dan,w,mug,1,1"]);
+    for price in [200, 300] {
+        shop.import("shop.csv", header, &[&format!("G2,,w,test,1,{price}")]);
+    }
+    // An order that loses its customer stays with them.
+    shop.import("shop.csv", header, &["C2,,w,mug,1,2"]);
+    assert_eq!(shop.items_of("cleo"), ["mug"]);
+    assert_eq!(shop.items_of("dan"), ["cap", "mug"]);
+    shop.assert_revenue(464.0);
+
+    must(client.delete("/v1/users/dan"));
+    shop.import("shop.csv", header, &["G2,,w,test,1,400", "G1,cleo,v,test,1,100"]);
+    assert_eq!(shop.items_of("cleo"), ["cap", "mug", "test"]);
+    shop.assert_revenue(564.0);
 }

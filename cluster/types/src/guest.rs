@@ -10,6 +10,14 @@ use crate::schema::Schema;
 /// The most ids that a schema can declare.
 pub const MAX_GUEST_IDS: usize = 100;
 
+/// The start of the id of an order's guest, if a session whose id is that order's number has logged in.
+pub const SEPARATE_GUEST_PREFIX: &str = "session:order:";
+
+/// Returns the number of the order whose guest would have this plain id. A session may have the same id.
+pub fn guest_order_number(user_id: &str) -> Option<&str> {
+    user_id.strip_prefix(SEPARATE_GUEST_PREFIX).or_else(|| user_id.strip_prefix(SESSION_USER_PREFIX))
+}
+
 /// Returns true for what programs write in place of a missing id, also after the prefix of a visitor. Case matters,
 /// because people are called Nan and Nil. `0` is a real id in many systems.
 pub fn is_placeholder_id(id: &str) -> bool {

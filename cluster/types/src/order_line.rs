@@ -12,6 +12,9 @@ pub const CANCELLATION_TYPE: &str = "cancel";
 /// The type under which imports store a returned or refunded line.
 pub const RETURN_TYPE: &str = "return";
 
+/// The key in a refund's context of the id that the refund has in every source.
+pub const REFUND_ID_KEY: &str = "refund_id";
+
 /// The item of a line that names no product any more. It counts as revenue, but is no feedback and enters no catalog.
 pub const UNKNOWN_PRODUCT_ID: &str = "docent.unknown_product";
 
@@ -76,6 +79,11 @@ impl<Text> OrderLine<Text> {
     /// Returns true if no field is set.
     pub fn is_empty(&self) -> bool {
         self.map_texts(|_| ()) == OrderLine::default()
+    }
+
+    /// Returns true if a source has named the event's order. The session of any other event may be a visit.
+    pub fn names_order(&self) -> bool {
+        self.revision.is_some() || self.source.is_some() || self.order_session.is_some()
     }
 
     /// Returns the source's time of the last change, in milliseconds since 1970.

@@ -25,6 +25,7 @@ use docent_types::history_items::MAX_HISTORY_IDS;
 use docent_types::order_line::UNKNOWN_PRODUCT_ID;
 use docent_types::schema::Schema;
 use docent_types::{Result, UserId};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -152,6 +153,20 @@ impl UserActivity {
     pub fn items_of_events(&self, sequences: RangeInclusive<u64>) -> impl Iterator<Item = &str> {
         let events = self.events.iter().filter(move |event| sequences.contains(&event.sequence.log_index));
         events.map(|event| self.item_id(event)).filter(|item_id| *item_id != UNKNOWN_PRODUCT_ID)
+    }
+
+    /// Leaves out the lines and refunds of one order. `number` returns the pseudonym of its number, and is called only
+    /// if the user has an order.
+    pub fn without_order(&self, number: impl FnOnce() -> Option<String>) -> Cow<'_, UserActivity> {
+        let number_of = |event: &ActivityEvent| event.order_event()?.order.stated_number();
+        if self.events.iter().any(|event| number_of(event).is_some())
+            && let Some(number) = number().as_deref().map(fingerprint)
+        {
+            let mut activity = self.clone();
+            activity.events.retain(|event| number_of(event) != Some(number));
+            return Cow::Owned(activity);
+        }
+        Cow::Borrowed(self)
     }
 
     /// Returns the approximate size of the allocations, in bytes.

@@ -13,7 +13,7 @@ use docent_types::currency::CurrencyCode;
 use docent_types::event_record::EventRecord;
 use docent_types::experiment::{ORDER_ID_KEY, SESSION_IS_ORDER};
 use docent_types::line_marks::Standing;
-use docent_types::order_line::MAX_RETURN_FEE_SHARE;
+use docent_types::order_line::{MAX_RETURN_FEE_SHARE, OrderLine};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A refund that leaves less than this part of a price is a full one. Values are stored as `f32`, so they are rounded.
@@ -32,6 +32,8 @@ pub(crate) struct OrderReference {
     pub(crate) store: Option<u64>,
     /// True if the event certainly names an order.
     pub(crate) is_explicit: bool,
+    /// See [`OrderLine::names_order`].
+    is_named_by_source: bool,
     /// For a refund that has replaced its own purchase, the time of the order in milliseconds since 1970.
     pub(crate) ordered_ms: Option<i64>,
 }
@@ -47,6 +49,7 @@ impl OrderReference {
             order_session: event.order().and_then(|line| line.order_session).map(fingerprint),
             store: event.order().and_then(|line| line.store).map(fingerprint),
             is_explicit,
+            is_named_by_source: event.order().is_some_and(OrderLine::names_order),
             ordered_ms,
         }
     }
@@ -59,6 +62,11 @@ impl OrderReference {
     /// Returns the name that the order has in every source.
     fn shared_name(&self) -> Option<u64> {
         self.order_session.or(self.session_id)
+    }
+
+    /// Returns the name that the order has in every source, unless that may be a visit.
+    pub(crate) fn stated_number(&self) -> Option<u64> {
+        self.shared_name().filter(|_| self.is_named_by_source)
     }
 
     fn has_other_store(&self, other: &OrderReference) -> bool {

@@ -18,6 +18,8 @@ use docent_placement::hash::fingerprint;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{Clock, Deadline};
+use docent_security::data_key::DataKey;
+use docent_security::pseudonym::{IdKind, PseudonymKey};
 use docent_serving::active_users::{ActiveUser, ActiveUsers, HistorySummary, PositionedView};
 use docent_serving::algorithm::UserFeedback;
 use docent_serving::cache::hash_feedback;
@@ -27,6 +29,7 @@ use docent_shard::ApplyEffects;
 use docent_store::ShardView;
 use docent_types::ancillary::SAMPLED_ORDERS_METRIC;
 use docent_types::context::ContextFeature;
+use docent_types::guest::guest_order_number;
 use docent_types::schema::Schema;
 use docent_types::user::Consent;
 use docent_types::variant_fit::WeightedPurchase;
@@ -90,6 +93,7 @@ pub struct HistoryReader {
     rows: ItemRowFetcher,
     collection: Arc<LocalCollection>,
     clock: Arc<dyn Clock>,
+    data_key: Arc<DataKey>,
     history_max: usize,
     scan_pool: Arc<ScanPool>,
 }
@@ -100,10 +104,11 @@ impl HistoryReader {
         rows: ItemRowFetcher,
         collection: Arc<LocalCollection>,
         clock: Arc<dyn Clock>,
+        data_key: Arc<DataKey>,
         history_max: usize,
         scan_pool: Arc<ScanPool>,
     ) -> HistoryReader {
-        HistoryReader { rows, collection, clock, history_max, scan_pool }
+        HistoryReader { rows, collection, clock, data_key, history_max, scan_pool }
     }
 
     /// Returns the newest schema that this node knows.
@@ -163,8 +168,9 @@ impl HistoryReader {
         let active_users = users.services.get::<ActiveUsers>();
         let user = active_users.register(&users.machine, user_id, schema);
         let activity = self.load_activity(replica, users, &user, deadline).await;
-        let history = activity
-            .and_then(|activity| self.current_summary(active_users, &user, &activity, attribute_features, schema));
+        let history = activity.and_then(|activity| {
+            self.current_summary(active_users, user_id, &user, &activity, attribute_features, schema)
+        });
         Ok((Some(CachedUserState { restrictions, history, active: Some(user) }), log_index))
     }
 
@@ -187,7 +193,19 @@ impl HistoryReader {
         }
         let is_long = activity.event_count() > MAX_INLINE_LOADED_EVENTS;
         let interpretation = self.event_interpretation(&schema);
-        block_in_place_if(is_long, || compute(&activity.with_plausible_times(interpretation.now_ms), interpretation))
+        block_in_place_if(is_long, || {
+            let own_activity = activity.without_order(|| self.guest_order(user_id));
+            compute(&own_activity.with_plausible_times(interpretation.now_ms), interpretation)
+        })
+    }
+
+    /// Returns the pseudonym of the number of the order whose guest has this user's id. Such a guest asks for no lists,
+    /// so whoever does is a session with the same id, and must not learn of the order.
+    fn guest_order(&self, user_id: &UserId) -> Option<String> {
+        let scope_key = self.data_key.for_collection(&self.collection.state().pseudonym_scope);
+        let mut cipher = PseudonymKey::new(&scope_key).cipher();
+        let number = guest_order_number(cipher.reveal(IdKind::User, user_id.as_str())?)?.to_owned();
+        cipher.pseudonymize(IdKind::Session, &number).ok().map(str::to_owned)
     }
 
     /// Returns a user's activity, which is read from the store if their state is new.
@@ -220,6 +238,7 @@ impl HistoryReader {
     fn current_summary(
         &self,
         active_users: &ActiveUsers,
+        user_id: &UserId,
         user: &Arc<ActiveUser>,
         activity: &Arc<UserActivity>,
         attribute_features: Vec<ContextFeature>,
@@ -238,7 +257,8 @@ impl HistoryReader {
         block_in_place_if(activity.event_count() > MAX_INLINE_LOADED_EVENTS, || {
             // The digest is taken first, so that a summary never claims newer products than it has used.
             let digest = self.products_digest();
-            let plausible_activity = activity.with_plausible_times(now_ms);
+            let own_activity = activity.without_order(|| self.guest_order(user_id));
+            let plausible_activity = own_activity.with_plausible_times(now_ms);
             let history = UserHistoryView::from_activity(&plausible_activity, interpretation)?;
             let weighted_purchases = weigh_purchases(&plausible_activity, self.event_interpretation(schema))?;
             let products_digest = history.has_refunds.then_some(digest);

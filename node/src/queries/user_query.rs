@@ -16,6 +16,7 @@ use docent_proto::internal::reasons::{MeasureReasonsRequest, MeasuredReasons};
 use docent_proto::internal::shard::{FoldInRequest, FoldInResponse, ReasonOptions, UserState};
 use docent_rpc::PeerClient;
 use docent_runtime::{Clock, Deadline};
+use docent_security::data_key::DataKey;
 use docent_serving::active_users::{ActiveUser, ActiveUsers, CachedQuery, HistorySummary};
 use docent_serving::algorithm::{Contributions, RowsByItem, UserFeedback};
 use docent_serving::cache::CacheVersion;
@@ -40,6 +41,7 @@ pub struct UserQueryServiceFactory {
     pub peer_client: Arc<dyn PeerClient>,
     pub hasher: SlotHasher,
     pub clock: Arc<dyn Clock>,
+    pub data_key: Arc<DataKey>,
     /// The setting `serving.history_max`.
     pub history_max: usize,
     pub scan_pool: Arc<ScanPool>,
@@ -60,6 +62,7 @@ impl UserQueryServiceFactory {
             item_rows.clone(),
             collection.clone(),
             self.clock.clone(),
+            self.data_key.clone(),
             self.history_max,
             self.scan_pool.clone(),
         );

@@ -15,6 +15,7 @@ use docent_api::operations::Operation;
 use docent_api::purges::DeleteUserResponse;
 use docent_gateway::Gateway;
 use docent_gateway::data::attribute_check::{assigned_attributes, check_changed_attributes};
+use docent_gateway::data::events::EventIngester;
 use docent_gateway::data::merge::ClusterUserShards;
 use docent_gateway::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
 use docent_gateway::data::order_directory;
@@ -349,8 +350,9 @@ impl<'a> UserHandlers<'a> {
                 let message = "a known user cannot be merged into a visitor of a publishable key; swap the two ids";
                 return Err(Error::invalid("from", message));
             }
-            protocol::merge(&ClusterUserShards::new(self.gateway, self.gateway.write_deadline()), &visitor, &account)
-                .await
+            let deadline = self.gateway.write_deadline();
+            EventIngester::new(self.gateway).separate_guest_order(&visitor, deadline).await?;
+            protocol::merge(&ClusterUserShards::new(self.gateway, deadline), &visitor, &account).await
         };
         self.gateway.admit(Operation::MergeUser, work)
     }

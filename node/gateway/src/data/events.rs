@@ -11,6 +11,7 @@
 //! | `browser`, `collected`, `impressions` | the events of browsers and of the collector, and the seen items of lists |
 //! | `orders` | typed orders |
 //! | `order_owners`, `order_visitors` | one owner for each order, and the merge of the visitor who placed it |
+//! | `guest_orders` | the orders of guests whose visitor or session is merged |
 //! | `append`, `proposal` | the rounds in which events reach their shards, and one log entry of them |
 //! | `legacy` | the second round of some events, and orders as loose lines, until an upgrade is finalized |
 //! | `stubs` | the items that only events name |
@@ -19,6 +20,7 @@ mod append;
 mod browser;
 pub mod collected;
 mod convert;
+mod guest_orders;
 mod guests;
 mod impressions;
 mod input;

@@ -273,13 +273,8 @@ impl EventIngester<'_> {
             if !is_checkout || !plan.copies.is_empty() {
                 order_directory::register(self.gateway, std::mem::take(&mut plan.hints), deadline).await?;
             }
-            // As in a merge, events are dropped if their new owner was erased or has opted out.
-            self.write_all(std::mem::take(&mut plan.copies), AppendPolicy::Keep, deadline).await?;
-            let removals = std::mem::take(&mut plan.removals).into_values().collect();
-            // An event that was no longer there may live on under a third id, for example after a merge.
-            if self.write_all(removals, AppendPolicy::Replace, deadline).await?.contains(&IngestOutcome::Duplicate) {
-                let message = "an order changed its owner during this request; try again";
-                return Err(Error::new(ErrorKind::Unavailable, message));
+            if !self.move_events(&mut plan, deadline).await? {
+                return Err(changed_owner_error());
             }
             Ok(plan)
         };
@@ -287,6 +282,28 @@ impl EventIngester<'_> {
             ErrorKind::DeadlineExceeded => Error { kind: ErrorKind::Unavailable, ..error },
             _ => error,
         })
+    }
+
+    /// Moves stored events of orders to another user.
+    pub(super) async fn give_events_to(self, events: &[Event], owner: &UserId, deadline: Deadline) -> Result<()> {
+        let view = self.gateway.metadata_view()?;
+        let mut plan = OwnerPlan::default();
+        let mut hints = BTreeSet::new();
+        for event in events {
+            plan.move_event(event, Some(owner), None);
+            hints.extend(NamedOrder::from_event(event).map(|order| view.hasher().order_hint(order, owner.as_str())));
+        }
+        order_directory::register(self.gateway, hints, deadline).await?;
+        if self.move_events(&mut plan, deadline).await? { Ok(()) } else { Err(changed_owner_error()) }
+    }
+
+    /// Writes the copies of a plan, and removes their originals. Returns false if one of those was no longer there. It
+    /// may then live on under a third id, for example after a merge.
+    async fn move_events(self, plan: &mut OwnerPlan, deadline: Deadline) -> Result<bool> {
+        // As in a merge, events are dropped if their new owner was erased or has opted out.
+        self.write_all(std::mem::take(&mut plan.copies), AppendPolicy::Keep, deadline).await?;
+        let removals = std::mem::take(&mut plan.removals).into_values().collect();
+        Ok(!self.write_all(removals, AppendPolicy::Replace, deadline).await?.contains(&IngestOutcome::Duplicate))
     }
 
     /// Writes the hints of a checkout, which does not depend on them.
@@ -473,6 +490,10 @@ fn group_events(events: &[(usize, Event)], policy: AppendPolicy) -> (Vec<OrderCl
         }
     }
     (claims, claim_indexes)
+}
+
+fn changed_owner_error() -> Error {
+    Error::new(ErrorKind::Unavailable, "an order changed its owner during this request; try again")
 }
 
 /// Returns false for a connector. Only a connector runs for so long that the registry forgets it.

@@ -4,6 +4,7 @@
 //! against it, and an order that changes nothing costs reads but no write.
 
 use super::EventIngester;
+use super::guest_orders::stated_number;
 use super::orders::failed_result;
 use crate::data::merge::ClusterUserShards;
 use crate::data::merge::protocol::{self, CONCURRENT_OPERATIONS};
@@ -15,7 +16,7 @@ use docent_runtime::Deadline;
 use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::order::OrderStatus;
 use docent_types::{DAY_MS, Error, ErrorKind, Result};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An older order does not say who uses its browser now.
 const MAX_ORDER_AGE_MS: i64 = 30 * DAY_MS;
@@ -25,6 +26,7 @@ pub(super) struct VisitorOrder {
     batch_index: usize,
     visitor: String,
     customer: String,
+    number: String,
     ordered_ms: i64,
 }
 
@@ -38,6 +40,7 @@ impl VisitorOrder {
             batch_index,
             visitor: format!("{VISITOR_ID_PREFIX}{}", order.visitor_id),
             customer: order.user_id.clone(),
+            number: order.order_id.clone(),
             ordered_ms,
         })
     }
@@ -82,13 +85,14 @@ impl EventIngester<'_> {
         (refused_count > 0).then(|| v1::EventWarning {
             r#type: "purchase".to_owned(),
             events: refused_count,
-            message: "the order's visitor_id is not merged into its customer, usually because several customers share \
+            message: "the order's visitor_id is not merged into its customer, usually because several people share \
                       that browser; its clicks get no credit for the order"
                 .to_owned(),
         })
     }
 
-    /// Merges the visitor whom all of `orders` name. Fails with `Conflict` if another customer has used that browser.
+    /// Merges the visitor whom all of `orders` name. Fails with `Conflict` if another customer or a guest has ordered
+    /// in that browser.
     async fn merge_order_visitor(self, orders: &[VisitorOrder], deadline: Deadline) -> Result<()> {
         let Some(latest) = orders.iter().max_by_key(|order| order.ordered_ms) else { return Ok(()) };
         if orders.iter().any(|order| order.customer != latest.customer) {
@@ -107,6 +111,14 @@ impl EventIngester<'_> {
         if visitor.last_erased_ms >= Some(latest.ordered_ms) {
             return Ok(());
         }
+        let mut own_numbers = BTreeSet::new();
+        for order in orders {
+            own_numbers.extend(self.gateway.id_translator().pseudonymize_session_id(&order.number).ok());
+        }
+        let events = self.read_all_events(&visitor_id, deadline).await?;
+        if events.iter().filter_map(stated_number).any(|number| !own_numbers.contains(number)) {
+            return Err(shared_browser_error());
+        }
         let customer = UserAccess::new(self.gateway).read_user(&customer_id, deadline).await?;
         if customer.is_some_and(|customer| customer.consent.collect) {
             protocol::merge(&ClusterUserShards::new(self.gateway, deadline), &visitor_id, &customer_id).await?;
@@ -116,5 +128,5 @@ impl EventIngester<'_> {
 }
 
 fn shared_browser_error() -> Error {
-    Error::new(ErrorKind::Conflict, "several customers have ordered as this visitor")
+    Error::new(ErrorKind::Conflict, "several people have ordered as this visitor")
 }

@@ -85,6 +85,7 @@ impl<'a> EventIngester<'a> {
             }
         }
 
+        self.divert_guest_orders(orders.iter_mut().map(|entry| &mut entry.order).collect(), deadline).await?;
         let plan = self.assign_owners(&mut orders, is_dry_run, deadline).await?;
         let (written, ()) = futures::join!(
             self.write_owned_orders(&orders, is_dry_run, deadline),
@@ -144,7 +145,7 @@ impl<'a> EventIngester<'a> {
             if !is_dry_run {
                 retry_after_splits(|| self.correct_erased_orders(&erased, deadline)).await?;
             }
-            self.write_orders(&owned, is_dry_run, deadline).await?
+            self.write_orders(&owned, is_dry_run, deadline).await?.into_iter().map(|order| order.outcome).collect()
         } else {
             self.write_orders_as_lines(&owned, is_dry_run, deadline).await?
         };

@@ -6,6 +6,7 @@ use super::{OrderClaim, Ownership};
 use docent_types::UserId;
 use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::event::Event;
+use docent_types::guest::SEPARATE_GUEST_PREFIX;
 use docent_types::id::SESSION_USER_PREFIX;
 use docent_types::order_owner::OrderHolder;
 use std::collections::BTreeMap;
@@ -18,13 +19,17 @@ const ZONE_OFFSET_STEP_S: u64 = 15 * 60;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum OwnerKind {
     Guest,
+    /// A guest whose usual id is also that of a session.
+    SeparateGuest,
     Visitor,
     Customer,
 }
 
 impl OwnerKind {
     pub(super) fn from_plain_id(user_id: &str) -> OwnerKind {
-        if user_id.starts_with(SESSION_USER_PREFIX) {
+        if user_id.starts_with(SEPARATE_GUEST_PREFIX) {
+            OwnerKind::SeparateGuest
+        } else if user_id.starts_with(SESSION_USER_PREFIX) {
             OwnerKind::Guest
         } else if user_id.starts_with(VISITOR_ID_PREFIX) {
             OwnerKind::Visitor

@@ -36,17 +36,25 @@ enum ShardReply {
     LinkEnded(Option<MergeLink>),
 }
 
+/// What has become of an order, or would in a dry run.
+pub(in crate::data::events) struct WrittenOrder {
+    pub(in crate::data::events) outcome: Result<OrderOutcome>,
+    /// Whether its owner is an alias, so that the outcome is the account's.
+    pub(in crate::data::events) is_forwarded: bool,
+}
+
 impl EventIngester<'_> {
     /// Returns the outcome of each order, or the error that it has met.
-    pub(super) async fn write_orders(
+    pub(in crate::data::events) async fn write_orders(
         self,
         orders: &[&Order],
         is_dry_run: bool,
         deadline: Deadline,
-    ) -> Result<Vec<Result<OrderOutcome>>> {
+    ) -> Result<Vec<WrittenOrder>> {
         let shards = ClusterUserShards::new(self.gateway, deadline);
         let direct = |index: usize| RoutedOrder { index, order: Cow::Borrowed(orders[index]), link: None };
         let mut outcomes = BTreeMap::new();
+        let mut forwarded = BTreeSet::new();
         let mut pending = Vec::from_iter((0..orders.len()).map(direct));
         for _ in 0..=MAX_REDIRECTS {
             let write = |shard, routed| self.write_proposal(shard, routed, is_dry_run, deadline);
@@ -61,6 +69,7 @@ impl EventIngester<'_> {
                 match reply {
                     ShardReply::Decided(Ok(OrderOutcome { refusal: Some(EventOutcome::Alias(link)), .. })) => {
                         let order = Cow::Owned(forward(&shards, orders[index], &link.account)?);
+                        forwarded.insert(index);
                         pending.push(RoutedOrder { index, order, link: Some(link) });
                     }
                     ShardReply::Decided(Ok(OrderOutcome { refusal: Some(EventOutcome::MergePending), .. })) => {
@@ -69,6 +78,7 @@ impl EventIngester<'_> {
                     }
                     ShardReply::Decided(outcome) => outcomes.extend([(index, outcome)]),
                     ShardReply::LinkEnded(link) => {
+                        forwarded.remove(&index);
                         if let Some(link) = link {
                             protocol::end_link(&shards, &link).await.map_err(waiting_for_merge)?;
                         }
@@ -84,9 +94,11 @@ impl EventIngester<'_> {
                 try_join_all(calls).await?;
             }
         }
-        Ok((0..orders.len())
-            .map(|index| outcomes.remove(&index).unwrap_or_else(|| Err(too_many_redirects())))
-            .collect())
+        let written = (0..orders.len()).map(|index| WrittenOrder {
+            outcome: outcomes.remove(&index).unwrap_or_else(|| Err(too_many_redirects())),
+            is_forwarded: forwarded.contains(&index),
+        });
+        Ok(written.collect())
     }
 
     async fn write_proposal(

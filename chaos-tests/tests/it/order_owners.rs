@@ -255,3 +255,26 @@ fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_brow
     assert_eq!(shop.items_of("cleo"), ["cap", "mug", "test"]);
     shop.assert_revenue(564.0);
 }
+
+#[test]
+fn the_parts_of_an_order_add_up_and_a_repeated_part_counts_once() {
+    let shop = Shop::start();
+    let order = |items: &[&str]| {
+        let products = Vec::from_iter(items.iter().map(|sku| json!({ "sku": sku, "price": 10 })));
+        json!({ "order_id": "A", "products": products })
+    };
+    shop.track("ada", "Order Completed", 0, order(&["mug", "tea"]));
+    shop.track("ada", "Order Completed", 1_000, order(&["mug", "cap"]));
+    shop.track("ada", "Order Completed", 0, order(&["mug", "tea"]));
+    shop.track("ada", "Order Completed", 2_000, order(&["cap", "mug"]));
+    assert_eq!(shop.items_of("ada"), ["cap", "mug", "mug", "tea"]);
+    shop.assert_revenue(40.0);
+
+    shop.track("ada", "Order Cancelled", 3_000, order(&["cap"]));
+    shop.assert_revenue(30.0);
+    shop.track("ada", "Order Updated", 4_000, order(&["mug", "tea"]));
+    shop.track("ada", "Order Completed", 1_000, order(&["mug", "cap"]));
+    assert_eq!(shop.items_of("ada"), ["mug", "tea"]);
+    shop.import("shop.csv", "order_id,user_id,item_id,quantity,price", &["A,ada,mug,1,10", "A,ada,tea,1,9"]);
+    shop.assert_revenue(19.0);
+}

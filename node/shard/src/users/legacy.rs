@@ -5,6 +5,7 @@ use docent_types::append::AppendPolicy;
 use docent_types::command::UserCommand;
 use docent_types::event_record::EventRecord;
 use docent_types::legacy::{SHARED_APPEND_RECEIVED_MS, SOURCE_APPEND_RECEIVED_MS, take_comparison};
+use docent_types::order_line::OrderSource;
 
 /// Returns `None` for any other command.
 pub(crate) fn appended_events(command: &UserCommand) -> Option<(Vec<AppendedEvent<'_>>, AppendPolicy)> {
@@ -35,6 +36,11 @@ pub(crate) fn appended_events(command: &UserCommand) -> Option<(Vec<AppendedEven
 pub(crate) fn adopt_line(line: &mut EventRecord<'_>, stated: &EventRecord<'_>) {
     let feed = stated.order().and_then(|stated| stated.marks.feed).unwrap_or(0);
     let source = line.order_source();
-    let feed = if source == stated.order_source() { feed } else { feed.wrapping_add(1 + source as u16) };
+    let feed = match source {
+        // No reading has the id of such a line, and only in another feed is it found by its item.
+        OrderSource::Collector if stated.order_source() == source => 0,
+        _ if stated.order_source() == source => feed,
+        _ => feed.wrapping_add(1 + source as u16),
+    };
     line.kind.change_order(|line| line.marks.feed = Some(feed));
 }

@@ -44,6 +44,9 @@ const ORDER_AMOUNT_KEYS: &[&str] = &["revenue", "subtotal", "total"];
 const AMOUNT_TOLERANCE: f64 = 0.015;
 /// The id of the refund that stands for the cancellation of a whole order.
 const CANCELLATION_ID: &str = "cancellation";
+/// The feed of the messages that complete an order, whose lines add up. Updates and cancellations have the feed 0, so
+/// their lines replace those of the same product.
+const COMPLETION_FEED: u32 = 1;
 
 /// What a server's call says about its order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +78,8 @@ struct TrackedItem {
     list_number: Option<u32>,
     item_id: String,
     value: Option<f32>,
+    /// The value before the order's discount.
+    listed_value: Option<f32>,
     position: Option<u32>,
     recommendation_id: Option<String>,
 }
@@ -102,6 +107,7 @@ impl TrackedEvent {
             list_number: Some(list_number),
             item_id: event.item_id.into(),
             value: event.value,
+            listed_value: event.value,
             position: None,
             recommendation_id: None,
         });
@@ -121,6 +127,20 @@ impl TrackedEvent {
             input.recommendation_id = item.recommendation_id.clone().or(input.recommendation_id);
             input
         })
+    }
+
+    /// Returns what tells the parts of an order apart. A `messageId` does not, because a reloaded page or a repeated
+    /// webhook sends the same part under a new one.
+    fn hash_items(&self) -> String {
+        let mut items =
+            Vec::from_iter(self.items.iter().map(|item| (&item.item_id, item.listed_value.map(f32::to_bits))));
+        items.sort_unstable();
+        let mut hasher = blake3::Hasher::new();
+        for (item_id, value_bits) in items {
+            hasher.update(&(item_id.len() as u64).to_le_bytes()).update(item_id.as_bytes());
+            hasher.update(&value_bits.unwrap_or(0).to_le_bytes());
+        }
+        hasher.finalize().to_hex()[..HASHED_ID_DIGITS].to_owned()
     }
 
     /// Returns what a message with an `order_call` says about its order. `new_id` names a refund that has no id.
@@ -161,7 +181,11 @@ impl TrackedEvent {
             None | Some(OrderCall::Completed) => {
                 order.time_kind.clear();
                 order.event_type = event_type.clone().unwrap_or_default();
-                order.lines = lines.collect();
+                order.feed = COMPLETION_FEED;
+                let list_hash = self.hash_items();
+                let with_id =
+                    |line: v1::OrderLine| v1::OrderLine { line_id: format!("{list_hash}:{}", line.item_id), ..line };
+                order.lines = lines.map(with_id).collect();
                 order.refunds.push(cancellation(OrderStatus::Removed));
             }
             Some(OrderCall::Updated) => {
@@ -310,10 +334,12 @@ pub(super) fn translate(
             missing_id_count += 1;
             continue;
         };
+        let listed_value = reader.read_value(entry, &value_source);
         items.push(TrackedItem {
             list_number: has_list.then_some(list_number),
             item_id,
-            value: reader.read_value(entry, &value_source).map(|value| (value * paid_share) as f32),
+            value: listed_value.map(|value| (value * paid_share) as f32),
+            listed_value: listed_value.map(|value| value as f32),
             position: reader.read(entry, &["position"], to_position),
             recommendation_id: if has_list { reader.read(entry, RECOMMENDATION_KEYS, id_text) } else { None },
         });

@@ -257,7 +257,7 @@ fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_brow
 }
 
 #[test]
-fn the_parts_of_an_order_add_up_and_a_repeated_part_counts_once() {
+fn the_parts_and_refunds_of_an_order_add_up_and_a_repeated_one_counts_once() {
     let shop = Shop::start();
     let order = |items: &[&str]| {
         let products = Vec::from_iter(items.iter().map(|sku| json!({ "sku": sku, "price": 10 })));
@@ -277,4 +277,18 @@ fn the_parts_of_an_order_add_up_and_a_repeated_part_counts_once() {
     assert_eq!(shop.items_of("ada"), ["mug", "tea"]);
     shop.import("shop.csv", "order_id,user_id,item_id,quantity,price", &["A,ada,mug,1,10", "A,ada,tea,1,9"]);
     shop.assert_revenue(19.0);
+
+    // The API and the collector share one refund, and each has one more.
+    let refund = |id: &str| json!({ "refund_id": id, "item_id": "mug", "amount": 2 });
+    shop.send(json!({ "order_id": "A", "user_id": "ada", "partial": true, "refunds": [refund("r1"), refund("r2")] }));
+    for (delay_ms, id) in [(5_000, "r2"), (6_000, "r3"), (7_000, "r3")] {
+        let products = json!([{ "sku": "mug", "price": 2 }]);
+        shop.track(
+            "ada",
+            "Order Refunded",
+            delay_ms,
+            json!({ "order_id": "A", "refund_id": id, "products": products }),
+        );
+    }
+    shop.assert_revenue(13.0);
 }

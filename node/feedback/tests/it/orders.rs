@@ -313,6 +313,78 @@ fn equal_refunds_are_two_and_one_that_two_sources_know_is_one() {
     assert_eq!(shop.revenue(), 34.0);
 }
 
+/// The sources of refunds. The last two have a copy of the line too.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Refunder {
+    Api,
+    Backend,
+    Collector,
+    Table,
+}
+
+impl Shop {
+    /// Reports that 10 were paid back for the tea.
+    fn refund_by(&mut self, source: Refunder, time_ms: i64, refund_id: Option<&str>) {
+        let name = format!("{source:?}-{time_ms}");
+        let mut order = refund(&name, Some("tea"), 10.0);
+        order.refunds[0].time_ms = Some(time_ms);
+        order.refunds[0].context.extend(refund_id.map(|id| ("refund_id".to_owned(), id.to_owned())));
+        match source {
+            Refunder::Api => drop(self.write(Order { feed: 7, ..order })),
+            Refunder::Table => drop(self.write(order)),
+            Refunder::Collector => {
+                self.write(Order { is_report: true, ..keyed(1, "reported", "tea", 100.0) });
+                self.write(Order { is_report: true, changed_ms: Some(time_ms), ..order });
+            }
+            Refunder::Backend => {
+                let mut event = Event { event_id: id(&name), timestamp_ms: time_ms, ..report("refund", "tea", 10.0) };
+                event.context.append(&mut order.refunds[0].context);
+                self.send(event);
+            }
+        }
+    }
+}
+
+#[test]
+fn equal_refunds_of_two_sources_are_told_apart_by_their_ids_or_else_their_times() {
+    let sources = [Refunder::Api, Refunder::Backend, Refunder::Collector, Refunder::Table];
+    let pairs = sources.into_iter().flat_map(|first| sources.map(|second| (first, second)));
+    for (first, second) in pairs.filter(|(first, second)| first != second) {
+        for (delay_ms, ids, revenue) in [
+            (60_000, [None, None], 90.0),
+            (2 * HOUR_MS, [None, None], 80.0),
+            (2 * DAY_MS, [Some("r1"), None], 80.0),
+            (2 * DAY_MS, [Some("r1"), Some("r1")], 90.0),
+            (60_000, [Some("r1"), Some("r2")], 80.0),
+        ] {
+            let mut shop = Shop::default();
+            shop.write(whole(1, &[("tea", 100.0)]));
+            for _attempt in 0..2 {
+                shop.refund_by(first, 3 * DAY_MS, ids[0]);
+                shop.refund_by(second, 3 * DAY_MS + delay_ms, ids[1]);
+                assert_eq!(shop.revenue(), revenue, "{first:?} {second:?} {delay_ms} {ids:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_column_of_refunds_includes_those_up_to_its_last_change() {
+    for source in [Refunder::Api, Refunder::Backend, Refunder::Collector] {
+        for (changed_day, revenue) in [(None, 90.0), (Some(1), 90.0), (Some(3), 80.0), (Some(6), 90.0)] {
+            let mut shop = Shop::default();
+            let refunds = vec![Refund::new(id("sum"), Some(ItemId::new("tea").unwrap()), Some(10.0))];
+            shop.write(Order {
+                refunds,
+                changed_ms: changed_day.map(|day| day * DAY_MS),
+                ..whole(1, &[("tea", 100.0)])
+            });
+            shop.refund_by(source, 5 * DAY_MS, None);
+            assert_eq!(shop.revenue(), revenue, "{source:?} {changed_day:?}");
+        }
+    }
+}
+
 #[test]
 fn a_report_keeps_its_credit_and_takes_the_amount_that_was_paid() {
     let mut shop = Shop::default();

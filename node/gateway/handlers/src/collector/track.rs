@@ -14,9 +14,9 @@ use docent_types::checkout::CHECKOUT_TYPE;
 use docent_types::currency::{CURRENCY_KEY, CurrencyCode};
 use docent_types::event::Event;
 use docent_types::experiment::{DEFAULT_REFUND_TYPES, SESSION_IS_ORDER};
-use docent_types::limits::MAX_NAME_BYTES;
+use docent_types::limits::{MAX_ID_BYTES, MAX_NAME_BYTES};
 use docent_types::order::{Extent, OrderStatus};
-use docent_types::order_line::CANCELLATION_TYPE;
+use docent_types::order_line::{CANCELLATION_TYPE, REFUND_ID_KEY};
 use docent_types::schema::attribute::parse_number;
 use docent_types::schema::collector::CollectorMapping;
 use docent_types::schema::{EventType, Schema};
@@ -38,6 +38,7 @@ const LISTED_ITEM_KEYS: &[&str] = &["product_id", "productId", "item_id", "sku",
 const ORDER_KEYS: &[&str] = &["order_id", "orderId"];
 const SESSION_KEYS: &[&str] = &["session_id", "sessionId"];
 const RECOMMENDATION_KEYS: &[&str] = &["recommendation_id", "recommendationId"];
+const REFUND_KEYS: &[&str] = &["refund_id", "refundId"];
 const ORDER_AMOUNT_KEYS: &[&str] = &["revenue", "subtotal", "total"];
 
 /// Amounts that differ by less than this are equal, because shops round each of them.
@@ -387,6 +388,9 @@ pub(super) fn translate_without_items(
     if is_refund_with_order(message, mapping) {
         let (key, value) = SESSION_IS_ORDER;
         shared.context.insert(key.to_owned(), value.to_owned());
+        if let Some(refund_id) = reader.read(properties, REFUND_KEYS, id_text).filter(|id| id.len() <= MAX_ID_BYTES) {
+            shared.context.insert(REFUND_ID_KEY.to_owned(), refund_id);
+        }
     }
     // A cancellation takes back the whole order, also if a discount has made its total less than its lines.
     let mut refunded_amount = None;

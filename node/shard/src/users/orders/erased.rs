@@ -16,6 +16,7 @@ use docent_placement::SlotHasher;
 use docent_types::event::Event;
 use docent_types::event_record::EventRecord;
 use docent_types::order::Order;
+use docent_types::order_line::REFUND_ID_KEY;
 use docent_types::order_owner::OrderHolder;
 use docent_types::results::{ResultCounts, ResultKey, UserContribution};
 use docent_types::{EventId, ItemId, Result, Slot, UserId};
@@ -72,12 +73,17 @@ impl Anonymizer {
         format!("{:016x}", self.order_hash)
     }
 
+    fn refund_context(&self, refund_id: Option<&str>) -> BTreeMap<String, String> {
+        BTreeMap::from_iter(refund_id.map(|id| (REFUND_ID_KEY.to_owned(), self.hide(id))))
+    }
+
     fn event(&self, stored: &EventRecord<'_>) -> Result<Event> {
         let event_id = EventId::new(self.hide(stored.event_id))?;
         let item_id = ItemId::new(self.hide(stored.item_id))?;
         let mut event =
             Event::new(event_id, UserId::new(self.number())?, item_id, stored.event_type.into(), stored.timestamp_ms);
         event.session_id = Some(self.number().into());
+        event.context = self.refund_context(stored.context_value(REFUND_ID_KEY));
         event.origin.is_undated = stored.origin.is_undated;
         // The shop's own records must be able to replace a line, wherever it came from.
         event.kind.change_order(|line| {
@@ -111,7 +117,7 @@ impl Anonymizer {
             refund.event_id = EventId::new(self.hide(refund.event_id.as_str()))?;
             refund.item_id = refund.item_id.as_ref().map(|id| ItemId::new(self.hide(id.as_str()))).transpose()?;
             (refund.product, refund.connector_mark) = (None, None);
-            refund.context.clear();
+            refund.context = self.refund_context(refund.context.get(REFUND_ID_KEY).map(String::as_str));
         }
         Ok(hidden)
     }

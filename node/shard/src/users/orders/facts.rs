@@ -5,12 +5,18 @@ use docent_types::DAY_MS;
 use docent_types::event_record::EventRecord;
 use docent_types::experiment::DEFAULT_REFUND_TYPES;
 use docent_types::line_marks::LineMarks;
-use docent_types::order_line::{CANCELLATION_TYPE, OrderSource};
+use docent_types::order_line::{CANCELLATION_TYPE, OrderSource, REFUND_ID_KEY};
+use std::ops::Range;
 
 const PURCHASE_TYPE: &str = "purchase";
 
 /// The longest time after an order at which a backend reports it, for example when it is paid.
 const MAX_REPORTING_DELAY_MS: i64 = 30 * DAY_MS;
+const HOUR_MS: i64 = DAY_MS / 24;
+/// Two sources date one refund less than this far apart, if both have exact times.
+const MAX_REFUND_DELAY_MS: i64 = HOUR_MS;
+/// The largest offset of any zone from UTC.
+const MAX_ZONE_OFFSET_MS: i64 = 14 * HOUR_MS;
 
 /// Who says something about an order, from the most reliable to the least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +46,8 @@ pub struct OrderFacts {
     /// Never negative. A refund without one takes back everything.
     pub(super) amount: Option<f32>,
     pub(super) import: Option<u32>,
+    /// The id that a refund has in every source.
+    pub(super) refund_id: Option<u32>,
     pub(super) is_undated: bool,
     pub(super) names_list: bool,
     pub(super) lacks_product_id: bool,
@@ -65,6 +73,15 @@ pub(super) fn unnumbered_local_event(event: &EventRecord<'_>) -> Option<OrderFac
         None => has_settled_type(event),
     };
     (may_be_local && order_number(event).is_none()).then(|| OrderFacts::read(event)).filter(OrderFacts::is_table)
+}
+
+/// Returns the latest time at which an order with these events may have been placed.
+pub(super) fn latest_order_time_ms<'e>(events: impl IntoIterator<Item = &'e OrderFacts>) -> i64 {
+    let latest_ms = |line: &OrderFacts| {
+        let delay_ms = if line.is_table() { 1_000 } else { MAX_REFUND_DELAY_MS };
+        line.time_ms.saturating_add(line.imprecision_ms() + delay_ms)
+    };
+    events.into_iter().filter(|event| event.is_line).map(latest_ms).max().unwrap_or(i64::MAX)
 }
 
 fn has_settled_type(event: &EventRecord<'_>) -> bool {
@@ -102,6 +119,7 @@ impl OrderFacts {
             // Shops set the total of a cancelled line to 0, which must not mean that nothing is cancelled.
             amount: event.value.map(f32::abs).filter(|amount| !is_cancellation || *amount != 0.0),
             import: event.import.or_else(|| line?.revision.map(|_| 0)),
+            refund_id: event.context_value(REFUND_ID_KEY).map(|id| fingerprint(id) as u32),
             is_undated: event.origin.is_undated,
             names_list: event.recommendation_id.is_some(),
             lacks_product_id: line.is_some_and(|line| line.lacks_product_id),
@@ -127,6 +145,43 @@ impl OrderFacts {
     /// Returns true if both events are of the same order, and different sources have them.
     pub fn is_from_other_copy(&self, other: &OrderFacts) -> bool {
         self.reporter != other.reporter && self.may_be_one_order(other)
+    }
+
+    /// Returns false if the ids or else the times of two refunds show that neither repeats or includes the other.
+    /// `ordered_ms` is the [`latest_order_time_ms`].
+    pub(super) fn may_be_one_refund(&self, other: &OrderFacts, ordered_ms: i64) -> bool {
+        if let (Some(own_id), Some(other_id)) = (self.refund_id, other.refund_id) {
+            return own_id == other_id;
+        }
+        let (own, other) = (self.refund_period_ms(ordered_ms), other.refund_period_ms(ordered_ms));
+        own.start < other.end && other.start < own.end
+    }
+
+    /// Returns the period in which the money was paid back.
+    fn refund_period_ms(&self, ordered_ms: i64) -> Range<i64> {
+        let margin_ms = self.imprecision_ms() + MAX_REFUND_DELAY_MS / 2;
+        if self.is_line || self.is_undated {
+            return i64::MIN..i64::MAX;
+        }
+        // With its order's time, it is the sum of all refunds up to the last change.
+        if self.is_table() && self.time_ms.saturating_sub(self.imprecision_ms()) <= ordered_ms {
+            let changed_ms = self.changed_ms.filter(|changed_ms| *changed_ms > ordered_ms);
+            return i64::MIN..changed_ms.map_or(i64::MAX, |changed_ms| changed_ms.saturating_add(margin_ms));
+        }
+        let is_dated_on_arrival = !self.is_table() && self.marks.feed.is_some() && self.changed_ms.is_none();
+        let start_ms = if is_dated_on_arrival { i64::MIN } else { self.time_ms.saturating_sub(margin_ms) };
+        start_ms..self.time_ms.saturating_add(margin_ms)
+    }
+
+    /// Returns how far the true time may be from the stored one. Format 35 does not note how exact a table is.
+    fn imprecision_ms(&self) -> i64 {
+        if self.marks.is_date || (self.is_table() && self.marks.feed.is_none()) {
+            DAY_MS + MAX_ZONE_OFFSET_MS
+        } else if self.marks.offset_minutes.is_some() {
+            MAX_ZONE_OFFSET_MS
+        } else {
+            0
+        }
     }
 
     /// Returns false if the stores or the times of two events show that their order's number was used twice.

@@ -3,7 +3,7 @@
 //! The shop's records have one set of lines, whichever file or table they were read from, and the collector has another.
 //! A reading changes only its own set. It may mark the reports of other sources as replaced.
 
-use super::facts::OrderFacts;
+use super::facts::{OrderFacts, latest_order_time_ms};
 use crate::users::legacy::adopt_line;
 use crate::users::order_lines::{has_same_content, revise};
 use docent_types::currency::CURRENCY_KEY;
@@ -74,13 +74,15 @@ impl<'a> Revision<'a> {
             }
         }
 
+        let stored_facts = revision.events.iter().filter(|event| event.is_of_order).map(|event| &event.facts);
+        let ordered_ms = latest_order_time_ms(stored_facts);
         let mut stated_items = BTreeSet::new();
         for record in records {
             let facts = OrderFacts::read(&record);
             let event_id = record.event_id;
             let position = positions_by_id.get(event_id).copied().or_else(|| {
                 let candidates = unnamed_by_item.get_mut(&facts.item)?;
-                let is_same = |&position: &usize| revision.is_same_line(&revision.events[position], &facts);
+                let is_same = |&position: &usize| revision.is_same_line(&revision.events[position], &facts, ordered_ms);
                 Some(candidates.remove(candidates.iter().rposition(is_same)?))
             });
             let event_count = revision.events.len();
@@ -180,14 +182,19 @@ impl<'a> Revision<'a> {
     }
 
     /// Returns true if a stored event of the same item is this line or refund under another id.
-    fn is_same_line(&self, event: &OrderEvent<'a>, stated: &OrderFacts) -> bool {
+    fn is_same_line(&self, event: &OrderEvent<'a>, stated: &OrderFacts, ordered_ms: i64) -> bool {
         let stored = &event.facts;
+        if !stored.is_line && !stated.is_line && stored.refund_id.is_some() && stored.refund_id == stated.refund_id {
+            return true;
+        }
         // An id depends on the time if its line has no key, or its order has no number.
         let has_key = self.order.lines.iter().any(|line| line.key != LineKey::Product);
         let has_dated_id = (stored.is_line && !has_key) || self.order.number.is_none();
         let is_redated = has_dated_id && stored.time_ms != stated.time_ms;
         let is_alike = stored.is_line == stated.is_line && (stored.is_line || stored.amount == stated.amount);
-        is_alike && (self.replaces(event) || stored.marks.feed != stated.marks.feed || is_redated)
+        let is_other_copy =
+            stored.marks.feed != stated.marks.feed && (stored.is_line || stored.may_be_one_refund(stated, ordered_ms));
+        is_alike && (self.replaces(event) || is_other_copy || is_redated)
     }
 
     /// Writes a line or a refund of the reading over the event at `position`, if the order has it.

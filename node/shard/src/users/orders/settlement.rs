@@ -3,10 +3,10 @@
 //! A *copy* is what one source says about one item of one order. Copies are compared as a whole, because one source may
 //! have a line for each unit where another has a quantity. The result does not depend on the order of arrival.
 
-use super::facts::OrderFacts;
+use super::facts::{OrderFacts, latest_order_time_ms};
 use docent_placement::hash::fingerprint;
 use docent_types::DAY_MS;
-use docent_types::line_marks::Standing;
+use docent_types::line_marks::{LineMarks, Standing};
 use docent_types::order_line::{OrderSource, UNKNOWN_PRODUCT_ID};
 use std::collections::BTreeMap;
 
@@ -28,12 +28,13 @@ pub fn needs_settlement<'e>(events: impl IntoIterator<Item = &'e OrderFacts>) ->
 /// `product_of` returns a number that the variants of a product share. Without it, the second result is false if one
 /// source may name a variant where another names its product.
 pub fn settle(events: &[OrderFacts], product_of: Option<&dyn Fn(usize) -> u64>) -> (Vec<Standing>, bool) {
-    let mut settlement =
-        Settlement { events, product_of, items: Vec::new(), standings: vec![Standing::Copy; events.len()] };
+    let standings = vec![Standing::Copy; events.len()];
+    let ordered_ms = latest_order_time_ms(events);
+    let mut settlement = Settlement { events, product_of, ordered_ms, items: Vec::new(), standings };
     let is_certain = settlement.match_lines();
-    let loose_refunds = settlement.assign_refunds();
+    let mut loose_refunds = settlement.assign_refunds();
     for copies in std::mem::take(&mut settlement.items) {
-        settlement.count_one_copy(&copies);
+        loose_refunds.extend(settlement.count_one_copy(&copies));
     }
     settlement.count_loose_refunds(loose_refunds);
     (settlement.standings, is_certain)
@@ -80,6 +81,8 @@ enum Likeness {
 struct Settlement<'a> {
     events: &'a [OrderFacts],
     product_of: Option<&'a dyn Fn(usize) -> u64>,
+    /// See [`latest_order_time_ms`].
+    ordered_ms: i64,
     /// The copies of each ordered item, the most reliable first.
     items: Vec<Vec<ItemCopy>>,
     standings: Vec<Standing>,
@@ -241,9 +244,9 @@ impl<'a> Settlement<'a> {
     }
 
     /// Lets the most reliable copy count, or else the one that refunds have left the least of. Several copies may know
-    /// of the same refund, so nothing is added up.
-    fn count_one_copy(&mut self, copies: &[ItemCopy]) {
-        let Some(best) = copies.iter().find(|copy| !self.is_withdrawn(copy)) else { return };
+    /// of the same refund, so nothing is added up. Returns the refunds of the others that it certainly does not know.
+    fn count_one_copy(&mut self, copies: &[ItemCopy]) -> Vec<usize> {
+        let Some(best) = copies.iter().find(|copy| !self.is_withdrawn(copy)) else { return Vec::new() };
         let known_price = copies.iter().map(|copy| self.paid(copy)).find(|paid| *paid > 0.0).unwrap_or(0.0);
         let mut counted = best;
         let mut least = self.balance_after_refunds(best, known_price).unwrap_or(known_price);
@@ -274,6 +277,15 @@ impl<'a> Settlement<'a> {
                 _ => Standing::Counts,
             };
         }
+
+        // A copy without any refund may have the amount that is left after them.
+        let known = counted.lines.iter().chain(&counted.refunds).map(|&index| &self.events[index]);
+        let known = Vec::from_iter(known.filter(|event| !event.is_purchase).take(MAX_COMPARISONS));
+        let is_unknown = |&index: &usize| {
+            !known.is_empty()
+                && !known.iter().any(|known| known.may_be_one_refund(&self.events[index], self.ordered_ms))
+        };
+        others().flat_map(|copy| copy.refunds.iter().copied()).filter(is_unknown).collect()
     }
 
     /// Lets the refunds without a copy of their own count, as far as another source has not reported them.
@@ -284,46 +296,35 @@ impl<'a> Settlement<'a> {
             let source = events[of_source[0]].reporter.source;
             let is_known = |index: &usize| self.standings[*index] != Standing::Copy && !events[*index].is_purchase;
             let known = (0..events.len()).filter(is_known).filter(|&index| events[index].reporter.source != source);
-            let mut known = Vec::from_iter(known.take(MAX_COMPARISONS));
-            let settled = |index: usize| match self.standings[index] {
-                Standing::CountsAs(bits) => Some(f64::from(f32::from_bits(bits))),
-                _ => self.amount(index),
-            };
-            // What the others have refunded of each product, and under `None` of the whole order.
-            let mut covered: BTreeMap<Option<u64>, f64> = BTreeMap::new();
-            for &index in &known {
-                let product = (!events[index].is_line).then(|| Some(self.product_key(index)));
-                for scope in product.into_iter().chain([None]) {
-                    *covered.entry(scope).or_default() += settled(index).unwrap_or(0.0);
-                }
-            }
+            // Each has its product, and the part of its amount that no refund of this source has repeated yet.
+            let mut known = Vec::from_iter(known.take(MAX_COMPARISONS).map(|index| {
+                let settled = LineMarks { standing: Some(self.standings[index]), ..LineMarks::default() };
+                let amount = settled.amount(events[index].amount).map_or(0.0, f64::from);
+                (&events[index], (!events[index].is_line).then(|| self.product_key(index)), amount)
+            }));
             // A typed reading may state the sum of several refunds. Loose events state each one.
-            let has_sums = known.iter().chain(of_source).any(|&index| events[index].marks.feed.is_some());
+            let has_sums = known.iter().any(|(other, ..)| other.marks.feed.is_some())
+                || of_source.iter().any(|&index| events[index].marks.feed.is_some());
             for &index in of_source {
-                let amount = self.amount(index);
-                let product = (!events[index].marks.is_for_order).then(|| self.product_key(index));
-                let is_same = |&other: &usize| {
-                    !events[other].is_line && self.amount(other) == amount && Some(self.product_key(other)) == product
-                };
-                self.standings[index] = match amount {
-                    None => Standing::Counts,
-                    Some(amount) if has_sums || product.is_none() => {
-                        let covered = covered.entry(product).or_default();
-                        let repeated = covered.min(amount);
-                        *covered -= repeated;
-                        match amount - repeated {
-                            _ if repeated == 0.0 => Standing::Counts,
-                            rest if rest < 2.0 * AMOUNT_TOLERANCE => Standing::Copy,
-                            rest => Standing::CountsAs((rest as f32).to_bits()),
-                        }
+                let refund = &events[index];
+                let product = (!refund.marks.is_for_order).then(|| self.product_key(index));
+                let amount = self.amount(index).unwrap_or(0.0);
+                let mut rest = amount;
+                for (other, other_product, unrepeated) in &mut known {
+                    let is_comparable =
+                        product.is_none() || (product == *other_product && (has_sums || other.amount == refund.amount));
+                    if is_comparable && refund.may_be_one_refund(other, self.ordered_ms) {
+                        let repeated = rest.min(*unrepeated);
+                        *unrepeated -= repeated;
+                        rest -= repeated;
                     }
-                    Some(_) => match known.iter().position(is_same) {
-                        Some(position) => {
-                            known.swap_remove(position);
-                            Standing::Copy
-                        }
-                        None => Standing::Counts,
-                    },
+                }
+                self.standings[index] = if rest >= amount {
+                    Standing::Counts
+                } else if rest < 2.0 * AMOUNT_TOLERANCE {
+                    Standing::Copy
+                } else {
+                    Standing::CountsAs((rest as f32).to_bits())
                 };
             }
         }

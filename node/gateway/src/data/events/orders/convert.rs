@@ -18,7 +18,7 @@ use docent_types::id::SESSION_USER_PREFIX;
 use docent_types::legacy::reserved_keys::is_reserved_key;
 use docent_types::limits::MAX_ID_BYTES;
 use docent_types::order::{Extent, Line, LineKey, Order, OrderStatus, OrderTime, Refund};
-use docent_types::order_line::LINE_ID_PREFIX;
+use docent_types::order_line::{LINE_ID_PREFIX, REFUND_ID_KEY};
 use docent_types::packed_impressions::to_stored_id;
 use docent_types::schema::Schema;
 use docent_types::schema::orders::find_time_zone;
@@ -217,6 +217,9 @@ impl<'a> OrderConverter<'a> {
             None => {
                 // Unlike a credit note in a file, it certainly names its order, and must not refund another one.
                 refund.context.insert(SESSION_IS_ORDER.0.to_owned(), SESSION_IS_ORDER.1.to_owned());
+                if key == LineKey::LineId {
+                    refund.context.insert(REFUND_ID_KEY.to_owned(), refund.refund_id.clone());
+                }
                 scope.derive_id(["refund", &refund.refund_id, &refund.item_id])?
             }
         };

@@ -103,6 +103,23 @@ impl Shop {
         restored.event_count
     }
 
+    /// Erases the customer as a leader does.
+    fn erase(&mut self) {
+        let erasure = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 9 * DAY_MS, max_valid_time_ms: None };
+        let state = &self.customer.state;
+        let mut command = self.with_counter(|counter| counter.keep_results(state, ALL_SLOTS, erasure)).unwrap();
+        let UserCommand::KeepResults { contributions, .. } = &mut command else { panic!("{command:?}") };
+        self.with_counter(|counter| counter.divide_among_orders(state, contributions)).unwrap();
+        self.apply(command);
+    }
+
+    fn correct_erased(&mut self, order: Order) {
+        let holder = hasher().order_holder(user_id(0).as_str());
+        let orders = user_shard().anonymize_orders(&self.customer.state, &[(holder, order)]).unwrap();
+        let command = Box::new(UserCommand::CorrectErasedOrders(orders));
+        self.apply(UserCommand::KeepResults { slot: Slot(0), contributions: Vec::new(), command });
+    }
+
     /// Folds the events of format 35.
     fn migrate(&mut self) {
         let fold = FoldStep::Fold { user_ids: vec![user_id(0)], after: None, through: None, next_slot: None };
@@ -465,17 +482,13 @@ fn a_cancellation_after_an_erasure_corrects_the_results_and_no_id_stays() {
     shop.write(whole(1, &[("shirt/m", 30.0), ("tea", 5.0)]));
     let order = whole(2, &[("shirt/m", 40.0), ("tea", 5.0)]);
     shop.write(order.clone());
-    let erasure = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 9 * DAY_MS, max_valid_time_ms: None };
-    shop.apply(shop.with_counter(|counter| counter.keep_results(&shop.customer.state, ALL_SLOTS, erasure)).unwrap());
+    shop.erase();
     assert_eq!((shop.revenue(), shop.credited()), (45.0, 40.0));
     assert!(shop.write(order.clone()).refusal.is_some());
 
     let cancelled = Order { status: OrderStatus::Cancelled, ..order.clone() };
     for (order, revenue) in [(cancelled.clone(), 0.0), (cancelled, 0.0), (order, 45.0)] {
-        let holder = hasher().order_holder(user_id(0).as_str());
-        let orders = user_shard().anonymize_orders(&shop.customer.state, &[(holder, order)]).unwrap();
-        let command = Box::new(UserCommand::CorrectErasedOrders(orders));
-        shop.apply(UserCommand::KeepResults { slot: Slot(0), contributions: Vec::new(), command });
+        shop.correct_erased(order);
         assert_eq!((shop.revenue(), shop.credited()), (revenue, f64::min(revenue, 40.0)));
     }
     let scan = docent_shard::StateView::scan(&shop.customer.state, b"", None, &mut |_, value| {
@@ -484,6 +497,30 @@ fn a_cancellation_after_an_erasure_corrects_the_results_and_no_id_stays() {
         Ok(std::ops::ControlFlow::Continue(()))
     });
     scan.unwrap();
+}
+
+#[test]
+fn every_order_of_an_erased_customer_can_be_corrected_however_old_or_long() {
+    let items = Vec::from_iter((0..1_200).map(|number| format!("item-{number}")));
+    let mut lines = Vec::from_iter(items.iter().map(|item| (item.as_str(), 1.0)));
+    lines.push(("shirt/m", 40.0));
+    let mut orders = vec![whole(1, &lines)];
+    for number in 0..100 {
+        let (name, time) = (format!("order-{number}"), OrderTime::Exact(2 * DAY_MS + number * HOUR_MS));
+        orders.push(Order { number: Some(name.clone()), time, ..keyed(0, &name, "tea", 5.0) });
+    }
+    let mut shop = Shop::default();
+    shop.click(DAY_MS - 1);
+    shop.apply(UserCommand::WriteOrders(orders.clone()));
+    shop.erase();
+    assert_eq!((shop.revenue(), shop.credited()), (1_740.0, 40.0));
+
+    shop.correct_erased(whole(2, &lines[200..]));
+    assert_eq!(shop.revenue(), 1_540.0);
+    for order in orders {
+        shop.correct_erased(Order { status: OrderStatus::Cancelled, ..order });
+    }
+    assert_eq!((shop.revenue(), shop.credited()), (0.0, 0.0));
 }
 
 #[test]

@@ -137,7 +137,7 @@ impl UserShard {
         tx: &mut Transaction<'_>,
         log_index: u64,
         slot: Slot,
-        contributions: Vec<UserContribution>,
+        mut contributions: Vec<UserContribution>,
         command: UserCommand,
     ) -> Result<(UserOutcome, ApplyEffects)> {
         // The first contribution of an erasure is what its orders leave over, and each further one is an order's.
@@ -147,27 +147,37 @@ impl UserShard {
             UserCommand::CorrectErasedOrders(orders) => orders.clone(),
             _ => Vec::new(),
         };
+        let mut of_orders =
+            if keeps_orders && !contributions.is_empty() { contributions.split_off(1) } else { Vec::new() };
+        let orders = self.erased_orders(tx, &mut of_orders)?;
         let mut pending = Vec::new();
-        for (index, contribution) in contributions.into_iter().enumerate() {
+        for contribution in contributions {
             let events = self.events(&contribution.user_id);
             if events.contains(tx, contribution.event_id.as_str())? {
-                let order = if keeps_orders && index > 0 { self.erased_order(tx, &contribution)? } else { None };
-                pending.push((events, contribution, order));
+                pending.push((events, contribution));
             }
         }
         let applied = self.apply(tx, log_index, command)?;
         if applied.0 == UserOutcome::Done {
             correct_results(tx, slot, &corrections)?;
         }
-        for (events, contribution, order) in pending {
+        let mut deleted = Vec::new();
+        for (events, contribution) in pending {
             if !events.contains(tx, contribution.event_id.as_str())? {
-                if let Some((order_key, order)) = order {
-                    tx.put(order_key, encode(&order));
-                }
-                for (key, counts) in contribution.counts {
-                    add_counts(tx, slot, &key, counts)?;
-                }
+                deleted.push(contribution);
             }
+        }
+        // An erasure deletes all of its user's orders or none.
+        if let Some(first) = of_orders.first()
+            && !self.events(&first.user_id).contains(tx, first.event_id.as_str())?
+        {
+            deleted.append(&mut of_orders);
+            for (order_key, order) in orders {
+                tx.put(order_key, encode(&order));
+            }
+        }
+        for (key, counts) in deleted.into_iter().flat_map(|contribution| contribution.counts) {
+            add_counts(tx, slot, &key, counts)?;
         }
         Ok(applied)
     }

@@ -1,6 +1,6 @@
 //! Corrects the results that an erased order has left, when its cancellation or its refund is read afterwards.
 //!
-//! An erasure keeps the amounts and times of the person's newest orders under a keyed hash of the person and the number.
+//! An erasure keeps the amounts and times of the person's orders under a keyed hash of the person and the number.
 //! Nothing else leads to that key, and every id in the value is a short hash that depends on it.
 
 use super::facts::{OrderFacts, line_number};
@@ -23,10 +23,13 @@ use docent_types::{EventId, ItemId, Result, Slot, UserId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The number of a person's orders that stay correctable. The erasure reads their events once for each.
+/// The number of orders that [`UserShard::newest_orders`] returns.
 const MAX_ORDERS: usize = 16;
-/// A larger order is not kept.
-const MAX_EVENTS: usize = 1_000;
+/// A reading that would leave more events is ignored, so that no record grows without bound.
+const MAX_EVENTS: usize = 100_000;
+/// The ids of an order with more events have 32 bits. With 16, two of its lines would too often get the same one.
+const MAX_EVENTS_WITH_SHORT_IDS: usize = 32;
+const LONG_ID_DIGITS: usize = 8;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ErasedOrder {
@@ -61,12 +64,13 @@ impl ErasedOrder {
 struct Anonymizer {
     hasher: SlotHasher,
     order_hash: u64,
+    has_long_ids: bool,
 }
 
 impl Anonymizer {
-    /// Sixteen bits are enough to tell the lines of an order apart.
     fn hide(&self, id: &str) -> String {
-        format!("{:x}", self.hasher.erasure_hash(&format!("{}\0{id}", self.order_hash)) as u16)
+        let hash = self.hasher.erasure_hash(&format!("{}\0{id}", self.order_hash));
+        if self.has_long_ids { format!("{:0LONG_ID_DIGITS$x}", hash as u32) } else { format!("{:x}", hash as u16) }
     }
 
     fn number(&self) -> String {
@@ -130,7 +134,8 @@ fn record_key(slot: Slot, hidden_number: &str) -> Vec<u8> {
 impl UserShard {
     fn anonymizer(&self, holder: OrderHolder, number: &str) -> Anonymizer {
         let hasher = SlotHasher::new(&self.hasher.erasure_mark_key());
-        Anonymizer { hasher, order_hash: hasher.erasure_hash(&format!("{}\0{number}", holder.hash)) }
+        let order_hash = hasher.erasure_hash(&format!("{}\0{number}", holder.hash));
+        Anonymizer { hasher, order_hash, has_long_ids: false }
     }
 
     /// Returns the ids of the events of each of a user's newest orders. An erasure keeps an order correctable if it has
@@ -148,43 +153,54 @@ impl UserShard {
             }
             Ok(())
         })?;
-        let mut orders = Vec::from_iter(orders.into_values().filter(|(_, ids)| ids.len() <= MAX_EVENTS));
+        let mut orders = Vec::from_iter(orders.into_values());
         orders.sort_by_key(|(time_ms, _)| std::cmp::Reverse(*time_ms));
         Ok(orders.into_iter().take(MAX_ORDERS).map(|(_, ids)| ids).collect())
     }
 
-    /// Returns the key and the value that keep the order of a contribution correctable, before its user is erased.
-    pub(crate) fn erased_order(
+    /// Returns the keys and the values that keep the orders of one user's contributions correctable, before that user
+    /// is erased. It drops the contributions whose events are gone.
+    pub(crate) fn erased_orders(
         &self,
         view: &dyn StateView,
-        contribution: &UserContribution,
-    ) -> Result<Option<(Vec<u8>, ErasedOrder)>> {
-        let stored = self.events(&contribution.user_id);
-        let mut number = None;
-        stored.for_each_with_id(view, vec![contribution.event_id.as_str()], |event| {
-            number = line_number(event).map(str::to_owned);
-            Ok(())
-        })?;
-        let Some(number) = number else { return Ok(None) };
-        let holder = self.hasher.order_holder(contribution.user_id.as_str());
-        let anonymizer = self.anonymizer(holder, &number);
-        let counts = Vec::from_iter(contribution.counts.iter().filter(|(key, _)| key.item_id.is_none()).cloned());
-        let mut order = ErasedOrder { events: Vec::new(), counts, balance: (0.0, 0) };
-        stored.for_each(view, |event| {
+        contributions: &mut Vec<UserContribution>,
+    ) -> Result<Vec<(Vec<u8>, ErasedOrder)>> {
+        let Some(user_id) = contributions.first().map(|first| first.user_id.clone()) else { return Ok(Vec::new()) };
+        let mut numbers_by_event: BTreeMap<String, String> = BTreeMap::new();
+        let mut events_by_number: BTreeMap<String, Vec<Event>> = BTreeMap::new();
+        self.events(&user_id).for_each(view, |event| {
+            let Some(number) = line_number(event) else { return Ok(()) };
+            numbers_by_event.insert(event.event_id.to_owned(), number.to_owned());
             let facts = OrderFacts::read(event);
-            if line_number(event) == Some(&number) && !facts.marks.is_void() && facts.reporter.step == 0 {
-                order.events.push(anonymizer.event(event)?);
+            if !facts.marks.is_void() && facts.reporter.step == 0 {
+                events_by_number.entry(number.to_owned()).or_default().push(event.to_event(user_id.clone())?);
             }
             Ok(())
         })?;
-        order.balance = order.balance();
-        Ok(Some((record_key(holder.slot, &anonymizer.number()), order)))
+        contributions.retain(|contribution| numbers_by_event.contains_key(contribution.event_id.as_str()));
+
+        let holder = self.hasher.order_holder(user_id.as_str());
+        let mut orders = Vec::with_capacity(contributions.len());
+        for UserContribution { event_id, counts, .. } in contributions.iter() {
+            let number = &numbers_by_event[event_id.as_str()];
+            let events = events_by_number.remove(number).unwrap_or_default();
+            let has_long_ids = events.len() > MAX_EVENTS_WITH_SHORT_IDS;
+            let anonymizer = Anonymizer { has_long_ids, ..self.anonymizer(holder, number) };
+            let mut order = ErasedOrder {
+                events: events.iter().map(|event| anonymizer.event(&event.into())).collect::<Result<_>>()?,
+                counts: counts.iter().filter(|(key, _)| key.item_id.is_none()).cloned().collect(),
+                balance: (0.0, 0),
+            };
+            order.balance = order.balance();
+            orders.push((record_key(holder.slot, &anonymizer.number()), order));
+        }
+        Ok(orders)
     }
 
     /// Returns those readings whose erased orders are correctable, in the form in which they may enter the log.
     ///
     /// # Errors
-    /// Fails if the store cannot be read.
+    /// Fails if the store cannot be read or a record is corrupt.
     pub fn anonymize_orders(
         &self,
         view: &dyn StateView,
@@ -192,10 +208,13 @@ impl UserShard {
     ) -> Result<Vec<(OrderHolder, Order)>> {
         let mut hidden = Vec::new();
         for (holder, order) in orders {
-            let Some(anonymizer) = order.number.as_ref().map(|number| self.anonymizer(*holder, number)) else {
+            let Some(mut anonymizer) = order.number.as_ref().map(|number| self.anonymizer(*holder, number)) else {
                 continue;
             };
-            if view.contains(&record_key(holder.slot, &anonymizer.number()))? {
+            if let Some(bytes) = view.get(&record_key(holder.slot, &anonymizer.number()))? {
+                let erased: ErasedOrder = decode("erased order", &bytes)?;
+                anonymizer.has_long_ids =
+                    erased.events.iter().any(|event| event.event_id.as_str().len() == LONG_ID_DIGITS);
                 hidden.push((OrderHolder { hash: 0, ..*holder }, anonymizer.order(order)?));
             }
         }

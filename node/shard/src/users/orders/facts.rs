@@ -59,8 +59,9 @@ pub(crate) fn settled_number<'a>(event: &EventRecord<'a>) -> Option<&'a str> {
     order_number(event).filter(|_| has_settled_type(event) && !event.is_from_browser())
 }
 
-/// Like [`settled_number`], also for the lines of any other type that a source of orders has written.
-pub(super) fn line_number<'a>(event: &EventRecord<'a>) -> Option<&'a str> {
+/// Returns the number of a purchase's or a refund's order, also for the lines of any other type that a source of orders
+/// has written. A browser's claim has none.
+pub fn line_number<'a>(event: &EventRecord<'a>) -> Option<&'a str> {
     let is_stated = event.order().is_some() && !event.is_from_browser();
     if is_stated { order_number(event) } else { settled_number(event) }
 }

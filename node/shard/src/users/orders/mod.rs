@@ -16,6 +16,6 @@ mod reading;
 mod settlement;
 mod writes;
 
-pub use facts::OrderFacts;
 pub(crate) use facts::settled_number;
+pub use facts::{OrderFacts, line_number};
 pub use settlement::{needs_settlement, settle};

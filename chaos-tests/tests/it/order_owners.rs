@@ -4,6 +4,7 @@ use crate::experiments::poll_until;
 use crate::support::{must, start_single_node};
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
+use std::sync::Barrier;
 use std::time::{Duration, UNIX_EPOCH};
 
 #[test]
@@ -291,4 +292,47 @@ fn the_parts_and_refunds_of_an_order_add_up_and_a_repeated_one_counts_once() {
         );
     }
     shop.assert_revenue(13.0);
+}
+
+#[test]
+fn an_order_that_is_written_under_several_owners_at_once_ends_whole_with_one_of_them() {
+    const ORDER_COUNT: usize = 20;
+    let shop = Shop::start();
+    let lines = json!([{ "item_id": "mug", "paid": 10 }]);
+    let order = |number: &str, user: &str| json!({ "order_id": number, "user_id": user, "timestamp": shop.ordered_ms, "lines": lines });
+    let report = |number: &str, user: &str, event_type: &str, value: u32| {
+        json!({
+            "user_id": user, "item_id": "mug", "type": event_type, "value": value, "timestamp": shop.ordered_ms,
+            "event_id": format!("{event_type}-{number}"), "context": { "order_id": number },
+        })
+    };
+    let send_at_once = |requests: &[(&str, Value)]| {
+        let barrier = Barrier::new(requests.len());
+        std::thread::scope(|scope| {
+            for (kind, entry) in requests {
+                let (client, barrier) = (shop.cluster.client(0), &barrier);
+                scope.spawn(move || {
+                    barrier.wait();
+                    must(client.post(&format!("/v1/{kind}"), &json!({ *kind: [entry] })));
+                });
+            }
+        });
+    };
+    for number in 0..ORDER_COUNT {
+        let [first, second] = ["A", "B"].map(|series| format!("{series}{number}"));
+        let visitor_report = report(&first, "publishable:v", "purchase", 10);
+        send_at_once(&[("orders", order(&first, "")), ("events", visitor_report), ("orders", order(&first, "ada"))]);
+
+        // Only the backend knows of the refund, so no reading brings it back.
+        send_at_once(&[("orders", order(&second, "ben")), ("orders", order(&second, "cleo"))]);
+        let has_order =
+            |user| shop.cluster.client(0).get(&format!("/v1/users/{user}/orders/{second}")).unwrap().0 == 200;
+        let owners = Vec::from_iter(["ben", "cleo"].into_iter().filter(|user| has_order(*user)));
+        assert_eq!(owners.len(), 1, "{second}");
+        send_at_once(&[("events", report(&second, owners[0], "refund", 1))]);
+        send_at_once(&["ben", "cleo", "dan"].map(|user| ("orders", order(&second, user))));
+    }
+    assert_eq!(shop.items_of("publishable:v"), [""; 0]);
+    assert_eq!(shop.items_of("ada").len(), 2 * ORDER_COUNT);
+    shop.assert_revenue(19.0 * ORDER_COUNT as f64);
 }

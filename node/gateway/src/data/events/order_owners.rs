@@ -3,6 +3,9 @@
 //! The gateway asks the directory who has the orders, and reads the copies of other users. It copies what must move,
 //! removes the originals, and only then writes the batch. No step leaves a state of its own: after a crash both users
 //! have the order, and the client's retry finds that.
+//!
+//! Nothing locks an order, so a concurrent write under another user may go unseen. Each writer therefore searches again
+//! after its write. Both have stored their hints and events by then, so at least the later one finds the other.
 
 mod decision;
 
@@ -31,6 +34,8 @@ use std::time::Duration;
 const MAX_REPORT_SEARCH_WAIT: Duration = Duration::from_millis(500);
 /// How long it waits for its hints, which are written at the same time as its events.
 const MAX_REPORT_REGISTRATION_WAIT: Duration = Duration::from_millis(250);
+/// How often a request moves its orders, while concurrent ones move them too.
+pub(super) const MAX_MOVE_ROUNDS: usize = 6;
 /// With more holders than this in the window, a number repeats so often that only a precise time identifies an order.
 const MAX_NEARBY_HOLDERS: usize = 6;
 /// How long before a change that lacks its order's time the order is searched under other users, in seconds. Events
@@ -52,6 +57,10 @@ pub(super) struct OrderClaim<'a> {
     /// For a refund or another change that lacks its order's time, the earliest and the latest one, in seconds.
     lookback_s: Option<(u64, u64)>,
     lines: Vec<ClaimedLine<'a>>,
+    /// True in the search that follows its write.
+    is_written: bool,
+    /// True for a typed order, which is written again if its owner changes.
+    is_reading: bool,
 }
 
 struct ClaimedLine<'a> {
@@ -81,6 +90,10 @@ pub(super) struct OwnerPlan {
     removals: BTreeMap<(UserId, EventId), Event>,
     /// The hints that are still to be written.
     pub(super) hints: BTreeSet<OrderHint>,
+    /// The indexes of the claims whose stored events have changed their user.
+    pub(super) moved_claims: BTreeSet<usize>,
+    /// True if the directory has not responded to a checkout.
+    pub(super) has_search_failed: bool,
 }
 
 /// The reads that may find the order of one claim, each with [`OrderHint::is_report`].
@@ -110,6 +123,8 @@ impl<'a> OrderClaim<'a> {
             lookback_s: (is_undated && (order.is_report || order.lines.is_empty()))
                 .then_some((time_s.saturating_sub(ORDER_LOOKBACK_S), time_s)),
             lines: lines.chain(refunds).collect(),
+            is_written: false,
+            is_reading: true,
         })
     }
 
@@ -131,7 +146,24 @@ impl<'a> OrderClaim<'a> {
                 || (order.is_report && event.import.is_none()),
             lookback_s: is_refund.then_some((order.ordered_s.saturating_sub(EVENT_LOOKBACK_S), order.ordered_s)),
             lines: vec![ClaimedLine { event_id: &event.event_id, item_id }],
+            is_written: false,
+            is_reading: false,
         })
+    }
+
+    /// Returns the claim of `owner` for the search that follows the write. A write that has changed nothing needs none,
+    /// but still shows which users its batch names.
+    pub(super) fn after_write(self, owner: &'a UserId, is_changed: bool) -> OrderClaim<'a> {
+        OrderClaim { owner, needs_search: self.needs_search && is_changed, is_written: true, ..self }
+    }
+
+    /// Returns true if this reading has stored the event, and will do so again under another owner. A copy would also
+    /// add a line that a newer reading there has dropped.
+    fn will_rewrite(&self, event: &Event) -> bool {
+        (self.is_written && self.is_reading)
+            && event.user_id == *self.owner
+            && event.order().and_then(OrderLine::changed_ms) <= self.changed_ms
+            && self.lines.iter().any(|line| *line.event_id == event.event_id)
     }
 
     /// Returns the times around which the directory is searched.
@@ -220,6 +252,10 @@ impl EventIngester<'_> {
                 .keys()
                 .all(|&position| events[position].1.import.is_none() && !events[position].1.is_line_state());
         let settled = Box::pin(self.settle_owners(&claims, is_checkout, deadline)).await;
+        let mut searched_events = IndexedEvents::new();
+        if settled.as_ref().is_ok_and(|plan| !plan.has_search_failed) && claims.iter().any(|claim| claim.needs_search) {
+            searched_events.extend(claim_indexes.keys().map(|&position| events[position].clone()));
+        }
 
         let mut results = IndexedResults::new();
         let mut moved_indexes = BTreeSet::new();
@@ -247,7 +283,38 @@ impl EventIngester<'_> {
             }
             results.push((batch_index, result));
         }
+        if !searched_events.is_empty() {
+            let settled =
+                Box::pin(self.settle_appended(&searched_events, &results, policy, is_checkout, deadline)).await;
+            finish_second_search(settled, is_checkout)?;
+        }
         Ok(results)
+    }
+
+    /// Joins the orders of accepted events with those that other requests have written meanwhile.
+    async fn settle_appended(
+        self,
+        events: &[(usize, Event)],
+        results: &[(usize, EventResult)],
+        policy: AppendPolicy,
+        is_checkout: bool,
+        deadline: Deadline,
+    ) -> Result<()> {
+        let accepted = results.iter().filter(|(_, result)| result.outcome == IngestOutcome::Accepted);
+        let accepted = BTreeSet::from_iter(accepted.map(|(batch_index, _)| *batch_index));
+        let (claims, mut claim_indexes) = group_events(events, policy);
+        claim_indexes.retain(|position, _| accepted.contains(&events[*position].0));
+        let changed_claims = BTreeSet::from_iter(claim_indexes.into_values());
+        let claims = Vec::from_iter(claims.into_iter().enumerate().map(|(index, claim)| {
+            let owner = claim.owner;
+            claim.after_write(owner, changed_claims.contains(&index))
+        }));
+        for _ in 0..MAX_MOVE_ROUNDS {
+            if self.settle_owners(&claims, is_checkout, deadline).await?.moved_claims.is_empty() {
+                return Ok(());
+            }
+        }
+        Err(changed_owner_error())
     }
 
     /// Decides on the owners, registers them and moves the stored events. A checkout that moves nothing leaves its hints
@@ -258,25 +325,35 @@ impl EventIngester<'_> {
         is_checkout: bool,
         deadline: Deadline,
     ) -> Result<OwnerPlan> {
-        let search_deadline = if is_checkout { deadline.at_most(MAX_REPORT_SEARCH_WAIT) } else { deadline };
         let settled = async {
-            let mut plan = match self.plan_owners(claims, search_deadline).await {
-                Err(error) if is_checkout => {
-                    tracing::warn!(%error, "could not search for other owners of reported orders; they may count twice until their lines are imported again");
-                    let view = self.gateway.metadata_view()?;
-                    let hints = claims.iter().map(|claim| view.hasher().order_hint(claim.order, claim.owner.as_str()));
-                    let owners = vec![Ownership::Stays; claims.len()];
-                    return Ok(OwnerPlan { owners, hints: hints.collect(), ..OwnerPlan::default() });
+            let mut moved_claims = BTreeSet::new();
+            for _ in 0..MAX_MOVE_ROUNDS {
+                let search_deadline = if is_checkout { deadline.at_most(MAX_REPORT_SEARCH_WAIT) } else { deadline };
+                let mut plan = match self.plan_owners(claims, search_deadline).await {
+                    Err(error) if is_checkout => {
+                        tracing::warn!(%error, "could not search for other owners of reported orders; they may count twice until their lines are imported again");
+                        let view = self.gateway.metadata_view()?;
+                        let hints =
+                            claims.iter().map(|claim| view.hasher().order_hint(claim.order, claim.owner.as_str()));
+                        let owners = vec![Ownership::Stays; claims.len()];
+                        return Ok(OwnerPlan {
+                            owners,
+                            hints: hints.collect(),
+                            has_search_failed: true,
+                            ..OwnerPlan::default()
+                        });
+                    }
+                    plan => plan?,
+                };
+                if !is_checkout || !plan.removals.is_empty() {
+                    order_directory::register(self.gateway, std::mem::take(&mut plan.hints), deadline).await?;
                 }
-                plan => plan?,
-            };
-            if !is_checkout || !plan.copies.is_empty() {
-                order_directory::register(self.gateway, std::mem::take(&mut plan.hints), deadline).await?;
+                moved_claims.append(&mut plan.moved_claims);
+                if self.move_events(&mut plan, deadline).await? {
+                    return Ok(OwnerPlan { moved_claims, ..plan });
+                }
             }
-            if !self.move_events(&mut plan, deadline).await? {
-                return Err(changed_owner_error());
-            }
-            Ok(plan)
+            Err(changed_owner_error())
         };
         settled.await.map_err(|error: Error| match error.kind {
             ErrorKind::DeadlineExceeded => Error { kind: ErrorKind::Unavailable, ..error },
@@ -301,9 +378,13 @@ impl EventIngester<'_> {
     /// may then live on under a third id, for example after a merge.
     async fn move_events(self, plan: &mut OwnerPlan, deadline: Deadline) -> Result<bool> {
         // As in a merge, events are dropped if their new owner was erased or has opted out.
-        self.write_all(std::mem::take(&mut plan.copies), AppendPolicy::Keep, deadline).await?;
+        let copies = std::mem::take(&mut plan.copies);
+        self.write_all(copies.clone(), AppendPolicy::Keep, deadline).await?;
         let removals = std::mem::take(&mut plan.removals).into_values().collect();
-        Ok(!self.write_all(removals, AppendPolicy::Replace, deadline).await?.contains(&IngestOutcome::Duplicate))
+        let outcomes = self.write_all(removals, AppendPolicy::Replace, deadline).await?;
+        // A request that moves the order the other way may have removed the copies, and nobody would have it.
+        self.write_all(copies, AppendPolicy::Keep, deadline).await?;
+        Ok(!outcomes.contains(&IngestOutcome::Duplicate))
     }
 
     /// Writes the hints of a checkout, which does not depend on them.
@@ -372,9 +453,11 @@ impl EventIngester<'_> {
                 Ownership::Erased(_) => None,
             };
             for event in displaced {
-                plan.move_event(event, owner, claim.import);
+                plan.moved_claims.insert(plan.owners.len());
+                let is_rewritten = owner != Some(claim.owner) && claim.will_rewrite(event);
+                plan.move_event(event, owner.filter(|_| !is_rewritten), claim.import);
             }
-            if let Some(owner) = owner {
+            if let Some(owner) = owner.filter(|_| claim.needs_search || !claim.is_written) {
                 plan.hints.insert(if owner == claim.owner { located.hint } else { hint_of(claim.order, owner) });
             }
             plan.owners.push(ownership);
@@ -492,7 +575,23 @@ fn group_events(events: &[(usize, Event)], policy: AppendPolicy) -> (Vec<OrderCl
     (claims, claim_indexes)
 }
 
-fn changed_owner_error() -> Error {
+/// Says what the failure of the search after a write means for its request. A checkout does not depend on that search.
+pub(super) fn finish_second_search(result: Result<()>, is_checkout: bool) -> Result<()> {
+    match result {
+        Err(error) if !is_checkout || error == changed_owner_error() => {
+            let message =
+                format!("the orders are stored, but another user may have them too; send them again: {error}");
+            Err(Error::new(ErrorKind::Unknown, message))
+        }
+        Err(error) => {
+            tracing::warn!(%error, "could not move reported orders to their owners; they may count twice until their lines are imported again");
+            Ok(())
+        }
+        Ok(()) => Ok(()),
+    }
+}
+
+pub(super) fn changed_owner_error() -> Error {
     Error::new(ErrorKind::Unavailable, "an order changed its owner during this request; try again")
 }
 

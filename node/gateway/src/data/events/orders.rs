@@ -6,7 +6,9 @@
 mod convert;
 mod write;
 
-use super::order_owners::{OrderClaim, OwnerPlan, Ownership};
+use super::order_owners::{
+    MAX_MOVE_ROUNDS, OrderClaim, OwnerPlan, Ownership, changed_owner_error, finish_second_search,
+};
 use super::order_visitors::VisitorOrder;
 use super::{EventIngester, IngestOutcome};
 use crate::data::recommendation_store::RecommendationStore;
@@ -22,7 +24,7 @@ use docent_types::order::{Order, OrderChange, OrderOutcome, OrderStatus, OrderTi
 use docent_types::order_line::UNKNOWN_PRODUCT_ID;
 use docent_types::retention::EventRetention;
 use docent_types::upgrade::Feature;
-use docent_types::{Error, ErrorKind, ItemId, Result};
+use docent_types::{Error, ErrorKind, ItemId, Result, UserId};
 use futures::future::BoxFuture;
 
 /// The outcomes of orders that are stored.
@@ -31,10 +33,17 @@ pub const CHANGED: &str = "changed";
 pub const UNCHANGED: &str = "unchanged";
 
 /// A valid order, and what is known about it so far.
+#[derive(Clone)]
 struct BatchOrder {
     batch_index: usize,
     order: Order,
+    /// The owner that the reading names. That of `order` is the one under whom it is stored.
+    claimant: UserId,
     ownership: Ownership,
+}
+
+fn is_checkout(orders: &[BatchOrder]) -> bool {
+    orders.iter().all(|entry| entry.order.is_report)
 }
 
 impl<'a> EventIngester<'a> {
@@ -80,7 +89,10 @@ impl<'a> EventIngester<'a> {
                 Ok(order) if is_expired(&order, &retention, now_ms) => {
                     results[batch_index].outcome = IngestOutcome::Expired.name().to_owned();
                 }
-                Ok(order) => orders.push(BatchOrder { batch_index, order, ownership: Ownership::Stays }),
+                Ok(order) => {
+                    let claimant = order.owner.clone();
+                    orders.push(BatchOrder { batch_index, order, claimant, ownership: Ownership::Stays });
+                }
                 Err(error) => results[batch_index] = failed_result(batch_index, error),
             }
         }
@@ -92,6 +104,10 @@ impl<'a> EventIngester<'a> {
             self.register_late(plan.hints, deadline)
         );
         let outcomes = written?;
+        if !is_dry_run && !plan.has_search_failed {
+            let settled = Box::pin(self.settle_written_orders(&mut orders, &outcomes, deadline)).await;
+            finish_second_search(settled, is_checkout(&orders))?;
+        }
         if !is_dry_run {
             self.follow_up(&orders, &outcomes, deadline).await;
         }
@@ -113,17 +129,60 @@ impl<'a> EventIngester<'a> {
             plan.hints.clear();
             plan
         } else {
-            let is_checkout = orders.iter().all(|entry| entry.order.is_report);
-            self.settle_owners(&claims, is_checkout, deadline).await?
+            self.settle_owners(&claims, is_checkout(orders), deadline).await?
         };
         let numbered = orders.iter_mut().filter(|entry| entry.order.number.is_some());
         for (entry, ownership) in numbered.zip(plan.owners.drain(..)) {
+            entry.claimant.clone_from(&entry.order.owner);
             if let Ownership::Other(owner) = &ownership {
                 entry.order.owner = owner.clone();
             }
             entry.ownership = ownership;
         }
         Ok(plan)
+    }
+
+    /// Joins changed orders with those that other requests have written meanwhile. Their readings are then written
+    /// again, so that the result is as if they had come last.
+    async fn settle_written_orders(
+        self,
+        orders: &mut [BatchOrder],
+        outcomes: &[Result<OrderOutcome>],
+        deadline: Deadline,
+    ) -> Result<()> {
+        let is_checkout = is_checkout(orders);
+        let is_changed = |outcome: &Result<OrderOutcome>| {
+            outcome.as_ref().is_ok_and(|outcome| outcome.change != OrderChange::Unchanged)
+        };
+        let mut numbered = Vec::from_iter(orders.iter_mut().zip(outcomes.iter().map(is_changed)));
+        numbered.retain(|(entry, _)| entry.order.number.is_some());
+        for _ in 0..MAX_MOVE_ROUNDS {
+            if !numbered.iter().any(|(_, is_written)| *is_written) {
+                return Ok(());
+            }
+            let claims = Vec::from_iter(numbered.iter().filter_map(|(entry, is_written)| {
+                Some(OrderClaim::from_order(&entry.order)?.after_write(&entry.claimant, *is_written))
+            }));
+            let plan = self.settle_owners(&claims, is_checkout, deadline).await?;
+            let mut rewritten = Vec::new();
+            for (index, ((entry, is_written), ownership)) in numbered.iter_mut().zip(plan.owners).enumerate() {
+                let is_moved = plan.moved_claims.contains(&index);
+                let owner = match &ownership {
+                    Ownership::Other(owner) => owner.clone(),
+                    _ if is_moved => entry.claimant.clone(),
+                    _ => entry.order.owner.clone(),
+                };
+                *is_written = is_moved || owner != entry.order.owner;
+                if *is_written {
+                    entry.order.owner = owner;
+                    rewritten.push(BatchOrder { ownership, ..entry.clone() });
+                }
+            }
+            for outcome in self.write_owned_orders(&rewritten, false, deadline).await? {
+                outcome?;
+            }
+        }
+        if numbered.iter().any(|(_, is_written)| *is_written) { Err(changed_owner_error()) } else { Ok(()) }
     }
 
     /// Returns the outcome of each order.

@@ -126,10 +126,16 @@ impl<'a> OwnerQuestion<'a> {
 
     /// Returns the copy whose owner is better known than the incoming one, or as well known and more recent.
     fn find_better_owner<'c>(&self, copies: &[&'c OrderCopy<'a>]) -> Option<&'c OrderCopy<'a>> {
+        let claim = self.claim;
+        let has_own_copy = copies.iter().any(|copy| copy.user_id == claim.owner);
         let better = copies.iter().copied().filter(|copy| {
-            let is_newer = self.claim.changed_ms.is_some() && changed_ms(copy) > self.claim.changed_ms;
+            let is_newer = match changed_ms(copy).zip(claim.changed_ms) {
+                Some((stored_ms, stated_ms)) if stored_ms != stated_ms => stored_ms > stated_ms,
+                // Of two concurrent writes either is the last, but both writers must choose the same one.
+                _ => claim.is_written && (!has_own_copy || copy.user_id > claim.owner),
+            };
             let is_better = copy.owner_kind > self.owner_kind || (copy.owner_kind == self.owner_kind && is_newer);
-            is_better && copy.user_id != self.claim.owner
+            is_better && copy.user_id != claim.owner
         });
         better.max_by_key(|copy| (copy.owner_kind, self.has_first_line(copy)))
     }

@@ -211,29 +211,28 @@ fn an_order_counts_as_paid_whichever_way_its_lines_and_refunds_arrive() {
 fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_browser() {
     let shop = Shop::start();
     let client = shop.cluster.client(0);
-    let bought = |subject: Value| {
-        let mut request = subject;
-        (request["scenario"], request["deadline_ms"]) = (json!("again"), json!(10_000));
-        let list = must(client.post("/v1/recommend", &request));
-        Vec::from_iter(list["items"].as_array().unwrap().iter().map(|item| item["item_id"].to_string()))
+    let bought = |user: &str| {
+        let list = must(client.get(&format!("/v1/users/{user}/buy-again?deadline_ms=10000")));
+        Vec::from_iter(
+            list["items"].as_array().unwrap().iter().map(|item| item["item_id"].as_str().unwrap().to_owned()),
+        )
     };
     let view = |session: &str| client.ingest(&[json!({ "session_id": session, "item_id": "cap", "type": "view" })]);
     let log_in =
         |user: &str, from: &str| must(client.post(&format!("/v1/users/{user}/merge"), &json!({ "from": from })));
     let header = "order_id,customer_id,visitor_id,item_id,quantity,price";
-    must(client.put("/v1/scenarios/again", &json!({ "kind": "buy_again", "fallback": "none" })));
 
     // One session has the number of a stored order, and another one that of a later order.
-    shop.import("shop.csv", header, &["1001,,,test,1,10", "1003,zoe,,mug,1,1"]);
-    assert_eq!(bought(json!({ "user_id": "zoe" })), ["\"mug\""]);
-    assert_eq!(bought(json!({ "session_id": "1001" })), [""; 0]);
+    shop.import("shop.csv", header, &["1001,,,tent,1,10", "1003,zoe,,mug,1,1"]);
+    assert_eq!(bought("zoe"), ["mug"]);
+    assert_eq!(bought("session:1001"), [""; 0]);
     client.ingest(&[json!({ "session_id": "1001", "item_id": "mug", "type": "purchase" })]).unwrap();
-    assert_eq!(bought(json!({ "session_id": "1001" })), ["\"mug\""]);
+    assert_eq!(bought("session:1001"), ["mug"]);
     view("1002").unwrap();
     log_in("ada", "session:1001");
     log_in("ben", "session:1002");
     for price in [20, 30] {
-        shop.import("shop.csv", header, &[&format!("1001,,,test,1,{price}"), &format!("1002,,,test,1,{price}")]);
+        shop.import("shop.csv", header, &[&format!("1001,,,tent,1,{price}"), &format!("1002,,,tent,1,{price}")]);
     }
     assert_eq!(["ada", "ben"].map(|user| shop.items_of(user)), [["mug"], ["cap"]]);
     shop.assert_revenue(61.0);
@@ -241,9 +240,9 @@ fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_brow
     // A guest orders before the customer of one browser, and after that of another.
     let clicks = ["v", "w"].map(|id| json!({ "user_id": format!("publishable:{id}"), "item_id": "cap" }));
     client.ingest(&clicks).unwrap();
-    shop.import("shop.csv", header, &["G1,,v,test,1,100", "C1,cleo,v,mug,1,1", "C2,dan,w,mug,1,1"]);
+    shop.import("shop.csv", header, &["G1,,v,tent,1,100", "C1,cleo,v,mug,1,1", "C2,dan,w,mug,1,1"]);
     for price in [200, 300] {
-        shop.import("shop.csv", header, &[&format!("G2,,w,test,1,{price}")]);
+        shop.import("shop.csv", header, &[&format!("G2,,w,tent,1,{price}")]);
     }
     // An order that loses its customer stays with them.
     shop.import("shop.csv", header, &["C2,,w,mug,1,2"]);
@@ -252,8 +251,8 @@ fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_brow
     shop.assert_revenue(464.0);
 
     must(client.delete("/v1/users/dan"));
-    shop.import("shop.csv", header, &["G2,,w,test,1,400", "G1,cleo,v,test,1,100"]);
-    assert_eq!(shop.items_of("cleo"), ["cap", "mug", "test"]);
+    shop.import("shop.csv", header, &["G2,,w,tent,1,400", "G1,cleo,v,tent,1,100"]);
+    assert_eq!(shop.items_of("cleo"), ["cap", "mug", "tent"]);
     shop.assert_revenue(564.0);
 }
 

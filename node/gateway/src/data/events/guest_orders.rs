@@ -3,13 +3,14 @@
 //! An order without a customer is stored under its visitor, or under the guest `session:NUMBER`. Several people may share
 //! a browser, and a session's id may equal an order's number, so either id may become the alias of a stranger's account.
 
-use super::EventIngester;
+use super::{EventIngester, IndexedEvents, IndexedResults, fail_all};
 use crate::data::users::UserAccess;
 use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
 use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::checkout::CHECKOUT_TYPE;
 use docent_types::event::Event;
+use docent_types::experiment::DEFAULT_REFUND_TYPES;
 use docent_types::guest::{SEPARATE_GUEST_PREFIX, guest_order_number};
 use docent_types::id::SESSION_USER_PREFIX;
 use docent_types::order::{Extent, Line, Order, OrderChange, OrderTime};
@@ -18,6 +19,7 @@ use docent_types::order_owner::NamedOrder;
 use docent_types::upgrade::Feature;
 use docent_types::{EventId, ItemId, Result, UserId};
 use futures::future::BoxFuture;
+use std::collections::BTreeMap;
 
 /// The number of a visitor's events that are read at a time.
 const PAGE_EVENTS: u32 = 2_000;
@@ -28,6 +30,17 @@ pub(super) fn stated_number(event: &Event) -> Option<&str> {
     NamedOrder::from_event(event).filter(|_| is_stated).map(|order| order.name)
 }
 
+/// The readings of one guest's order, while its owner is being chosen.
+struct GuestOrder {
+    indexes: Vec<usize>,
+    /// False for a refund or a status. A credit note may have a number of its own, and still be for an account's order.
+    has_lines: bool,
+    /// See [`probe_for`]. Its owner is the one to ask next.
+    probe: Order,
+    /// The plain ids of the further owners, the last one first.
+    later_owners: Vec<String>,
+}
+
 impl<'a> EventIngester<'a> {
     /// Gives each order of a guest the next of its possible owners, if its own is the alias of an account that does not
     /// have the order. An order stays with a later owner even if an earlier one is erased or opts out.
@@ -35,51 +48,105 @@ impl<'a> EventIngester<'a> {
         if !self.gateway.newest_metadata().supports(Feature::TypedOrders) {
             return Ok(());
         }
+        let mut pending = self.find_guest_orders(&orders)?;
+        while !pending.is_empty() {
+            let probes = Vec::from_iter(pending.iter().map(|guest| &guest.probe));
+            let previews = self.write_orders(&probes, true, deadline).await?;
+            for (mut guest, preview) in std::mem::take(&mut pending).into_iter().zip(previews) {
+                let outcome = preview.outcome?;
+                let is_accepted = outcome.refusal.is_none();
+                let mut owner = orders[guest.indexes[0]].owner.clone();
+                let mut next_owner = None;
+                if is_accepted && outcome.change != OrderChange::Added {
+                    owner.clone_from(&guest.probe.owner);
+                } else if !is_accepted || preview.is_forwarded {
+                    next_owner =
+                        guest.later_owners.pop().and_then(|id| self.gateway.id_translator().identify_user(&id).ok());
+                }
+                if let Some(next_owner) = &next_owner
+                    && is_accepted
+                    && guest.has_lines
+                    && owner == guest.probe.owner
+                {
+                    owner.clone_from(next_owner);
+                }
+                for &index in &guest.indexes {
+                    orders[index].owner.clone_from(&owner);
+                }
+                if let Some(next_owner) = next_owner {
+                    guest.probe.owner = next_owner;
+                    pending.push(guest);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns each order once, because a second probe in one preview would find the first.
+    fn find_guest_orders(self, orders: &[&mut Order]) -> Result<Vec<GuestOrder>> {
         let mut ids = self.gateway.id_translator();
-        // Each holds an order's index, a reading under the owner to ask, and the plain ids of the further ones.
-        let mut pending = Vec::new();
+        let mut guests: BTreeMap<(&UserId, &str), GuestOrder> = BTreeMap::new();
         for (index, order) in orders.iter().enumerate() {
-            let Some(number) = &order.number else { continue };
+            let Some(stored_number) = order.number.as_deref() else { continue };
             let owner = ids.reveal(IdKind::User, order.owner.as_str())?;
             // Segment's anonymous id belongs to whoever it was identified with, and changes at the logout.
             let is_by_visitor = owner.starts_with(VISITOR_ID_PREFIX) && !order.is_report;
             if !is_by_visitor && !owner.starts_with(SESSION_USER_PREFIX) {
                 continue;
             }
-            let number = ids.reveal(IdKind::Session, number)?;
+            let number = ids.reveal(IdKind::Session, stored_number)?;
             let mut later_owners = vec![format!("{SEPARATE_GUEST_PREFIX}{number}")];
             if is_by_visitor {
                 later_owners.push(format!("{SESSION_USER_PREFIX}{number}"));
             } else if guest_order_number(&owner) != Some(&number) {
                 continue;
             }
-            pending.push((index, probe_for(order)?, later_owners));
+            let key = (&order.owner, stored_number);
+            let has_lines = !order.lines.is_empty();
+            let mut guest =
+                GuestOrder { indexes: Vec::new(), has_lines, probe: probe_for(order, index)?, later_owners };
+            match guests.remove(&key) {
+                Some(earlier) if earlier.has_lines => guest = earlier,
+                Some(earlier) => guest.indexes = earlier.indexes,
+                None => {}
+            }
+            guest.indexes.push(index);
+            guests.insert(key, guest);
         }
+        Ok(guests.into_values().collect())
+    }
 
-        while !pending.is_empty() {
-            let probes = Vec::from_iter(pending.iter().map(|(_, probe, _)| probe));
-            let previews = self.write_orders(&probes, true, deadline).await?;
-            for ((index, mut probe, mut later_owners), preview) in
-                std::mem::take(&mut pending).into_iter().zip(previews)
+    /// Like [`Self::divert_guest_orders`], for a backend's events. If that fails, it removes those of guests, and
+    /// returns their results.
+    pub(super) async fn divert_guest_events(
+        self,
+        events: &mut IndexedEvents,
+        deadline: Deadline,
+    ) -> Result<IndexedResults> {
+        let mut orders_by_index = BTreeMap::new();
+        let mut ids = self.gateway.id_translator();
+        for (batch_index, event) in events.iter() {
+            if let Some(number) = stated_number(event)
+                && ids.reveal(IdKind::User, event.user_id.as_str())?.starts_with(SESSION_USER_PREFIX)
             {
-                let order = &mut *orders[index];
-                let outcome = preview.outcome?;
-                let is_accepted = outcome.refusal.is_none();
-                if is_accepted && outcome.change != OrderChange::Added {
-                    order.owner = probe.owner;
-                } else if (!is_accepted || preview.is_forwarded)
-                    && let Some(next_owner) = later_owners.pop().and_then(|id| ids.identify_user(&id).ok())
-                {
-                    // A credit note may have a number of its own, and still be for an order of the account.
-                    if is_accepted && order.owner == probe.owner && !order.lines.is_empty() {
-                        order.owner = next_owner.clone();
-                    }
-                    probe.owner = next_owner;
-                    pending.push((index, probe, later_owners));
+                let time = OrderTime::Exact(event.timestamp_ms);
+                let mut order = Order::new(event.user_id.clone(), Some(number.to_owned()), time, Extent::Partial);
+                if !DEFAULT_REFUND_TYPES.contains(&&*event.event_type) {
+                    order.lines.push(Line::new(event.event_id.clone(), event.item_id.clone(), event.value));
                 }
+                orders_by_index.insert(*batch_index, Order { is_report: true, ..order });
             }
         }
-        Ok(())
+        if let Err(error) = self.divert_guest_orders(orders_by_index.values_mut().collect(), deadline).await {
+            events.retain(|(batch_index, _)| !orders_by_index.contains_key(batch_index));
+            return Ok(fail_all(&Vec::from_iter(orders_by_index.into_keys()), &error));
+        }
+        for (batch_index, event) in events {
+            if let Some(order) = orders_by_index.remove(batch_index) {
+                event.user_id = order.owner;
+            }
+        }
+        Ok(IndexedResults::new())
     }
 
     /// Prepares the merge of a session, by moving away the order of a guest who has the same id. An id that has nothing
@@ -119,13 +186,15 @@ impl<'a> EventIngester<'a> {
     }
 }
 
-/// Returns a reading whose preview is [`OrderChange::Added`] exactly if its owner does not have the order.
-fn probe_for(order: &Order) -> Result<Order> {
+/// Returns a reading whose preview is [`OrderChange::Added`] exactly if its owner does not have the order. The probes
+/// of one preview must differ in `index`.
+fn probe_for(order: &Order, index: usize) -> Result<Order> {
     // The time of a refund or a status need not be that of its order.
     let time = if order.lines.is_empty() { OrderTime::Unknown(order.time.timestamp_ms()) } else { order.time };
     Ok(Order {
         store: order.store.clone(),
-        lines: vec![Line::new(EventId::new("probe")?, ItemId::new(UNKNOWN_PRODUCT_ID)?, None)],
+        is_report: order.is_report,
+        lines: vec![Line::new(EventId::new(format!("probe-{index}"))?, ItemId::new(UNKNOWN_PRODUCT_ID)?, None)],
         ..Order::new(order.owner.clone(), order.number.clone(), time, Extent::Partial)
     })
 }

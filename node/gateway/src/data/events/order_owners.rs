@@ -243,8 +243,12 @@ impl EventIngester<'_> {
         policy: AppendPolicy,
         deadline: Deadline,
     ) -> Result<IndexedResults> {
+        let mut results = IndexedResults::new();
+        if policy != AppendPolicy::FromExport && events.iter().any(|(_, event)| event.order().is_some()) {
+            results = Box::pin(self.divert_guest_events(&mut events, deadline)).await?;
+        }
         let (claims, claim_indexes) = group_events(&events, policy);
-        if claims.is_empty() {
+        if claims.is_empty() && results.is_empty() {
             return self.pack_and_append(events, policy, deadline).await;
         }
         let is_checkout = policy != AppendPolicy::FromExport
@@ -257,7 +261,6 @@ impl EventIngester<'_> {
             searched_events.extend(claim_indexes.keys().map(|&position| events[position].clone()));
         }
 
-        let mut results = IndexedResults::new();
         let mut moved_indexes = BTreeSet::new();
         for (position, claim_index) in claim_indexes {
             let (batch_index, event) = &mut events[position];

@@ -213,9 +213,7 @@ fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_brow
     let client = shop.cluster.client(0);
     let bought = |user: &str| {
         let list = must(client.get(&format!("/v1/users/{user}/buy-again?deadline_ms=10000")));
-        Vec::from_iter(
-            list["items"].as_array().unwrap().iter().map(|item| item["item_id"].as_str().unwrap().to_owned()),
-        )
+        Vec::from_iter(list["items"].as_array().unwrap().iter().map(|item| item["id"].as_str().unwrap().to_owned()))
     };
     let view = |session: &str| client.ingest(&[json!({ "session_id": session, "item_id": "cap", "type": "view" })]);
     let log_in =
@@ -231,6 +229,11 @@ fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_brow
     view("1002").unwrap();
     log_in("ada", "session:1001");
     log_in("ben", "session:1002");
+    let walk_in = json!({
+        "user_id": "undefined", "item_id": "tent", "type": "purchase", "value": 20, "timestamp": shop.ordered_ms,
+        "context": { "order_id": "1002" },
+    });
+    client.ingest(&[walk_in.clone(), walk_in]).unwrap();
     for price in [20, 30] {
         shop.import("shop.csv", header, &[&format!("1001,,,tent,1,{price}"), &format!("1002,,,tent,1,{price}")]);
     }
@@ -242,18 +245,18 @@ fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_brow
     client.ingest(&clicks).unwrap();
     shop.import("shop.csv", header, &["G1,,v,tent,1,100", "C1,cleo,v,mug,1,1", "C2,dan,w,mug,1,1"]);
     for price in [200, 300] {
-        shop.import("shop.csv", header, &[&format!("G2,,w,tent,1,{price}")]);
+        shop.import("shop.csv", header, &[&format!("G2,,w,tent,1,{price}"), "G3,,w,tent,1,1000"]);
     }
     // An order that loses its customer stays with them.
     shop.import("shop.csv", header, &["C2,,w,mug,1,2"]);
     assert_eq!(shop.items_of("cleo"), ["mug"]);
     assert_eq!(shop.items_of("dan"), ["cap", "mug"]);
-    shop.assert_revenue(464.0);
+    shop.assert_revenue(1_464.0);
 
     must(client.delete("/v1/users/dan"));
     shop.import("shop.csv", header, &["G2,,w,tent,1,400", "G1,cleo,v,tent,1,100"]);
     assert_eq!(shop.items_of("cleo"), ["cap", "mug", "tent"]);
-    shop.assert_revenue(564.0);
+    shop.assert_revenue(1_564.0);
 }
 
 #[test]
@@ -272,9 +275,10 @@ fn the_parts_and_refunds_of_an_order_add_up_and_a_repeated_one_counts_once() {
 
     shop.track("ada", "Order Cancelled", 3_000, order(&["cap"]));
     shop.assert_revenue(30.0);
-    shop.track("ada", "Order Updated", 4_000, order(&["mug", "tea"]));
+    shop.track("ada", "Order Updated", 4_000, order(&["mug", "tea", "pot"]));
     shop.track("ada", "Order Completed", 1_000, order(&["mug", "cap"]));
-    assert_eq!(shop.items_of("ada"), ["mug", "tea"]);
+    shop.track("ada", "Order Completed", 4_500, order(&["mug", "tea", "pot"]));
+    assert_eq!(shop.items_of("ada"), ["mug", "pot", "tea"]);
     shop.import("shop.csv", "order_id,user_id,item_id,quantity,price", &["A,ada,mug,1,10", "A,ada,tea,1,9"]);
     shop.assert_revenue(19.0);
 

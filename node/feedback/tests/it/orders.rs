@@ -11,6 +11,7 @@ use docent_types::event::Event;
 use docent_types::legacy::order_events;
 use docent_types::line_marks::Standing;
 use docent_types::order::{Extent, Line, LineKey, Order, OrderChange, OrderOutcome, OrderStatus, OrderTime, Refund};
+use docent_types::order_line::OrderSource;
 use docent_types::results::{OriginId, REVENUE_SCALE, ResultsQuery};
 use docent_types::schema::orders::OrderSettings;
 use docent_types::{EventId, ItemId, Slot};
@@ -546,6 +547,17 @@ fn the_lines_of_format_35_keep_their_revenue_and_their_ids() {
     shop.undo(2);
     shop.undo(1);
     assert_eq!(shop.revenue(), 50.0);
+}
+
+#[test]
+fn a_message_that_format_35_has_stored_counts_once_when_it_is_sent_again() {
+    let mut event = Event { session_id: Some("first".into()), context: [].into(), ..report("purchase", "tea", 5.0) };
+    event.context.extend(OrderSource::Collector.context_entry());
+    event.read_reserved_keys();
+    let mut shop = Shop::default();
+    shop.apply(UserCommand::Append { events: vec![event], received_ms: 0 });
+    let outcome = shop.write(Order { is_report: true, ..keyed(1, "part", "tea", 5.0) });
+    assert_eq!((outcome.change, shop.revenue()), (OrderChange::Unchanged, 5.0));
 }
 
 #[test]

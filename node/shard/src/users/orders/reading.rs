@@ -192,8 +192,10 @@ impl<'a> Revision<'a> {
         let has_dated_id = (stored.is_line && !has_key) || self.order.number.is_none();
         let is_redated = has_dated_id && stored.time_ms != stated.time_ms;
         let is_alike = stored.is_line == stated.is_line && (stored.is_line || stored.amount == stated.amount);
-        let is_other_copy =
-            stored.marks.feed != stated.marks.feed && (stored.is_line || stored.may_be_one_refund(stated, ordered_ms));
+        // The collector's withdrawal of a cancellation looks like the refund of a whole order, but must not delete one.
+        let is_for_all = stated.marks.is_for_order && stated.amount.is_none();
+        let may_repeat = stored.is_line || (!is_for_all && stored.may_be_one_refund(stated, ordered_ms));
+        let is_other_copy = stored.marks.feed != stated.marks.feed && may_repeat;
         is_alike && (self.replaces(event) || is_other_copy || is_redated)
     }
 
@@ -250,7 +252,9 @@ impl<'a> Revision<'a> {
         if facts.is_purchase && stored_facts.is_cancellation {
             self.reinstated_items.insert(facts.item);
         }
-        if is_other_id && is_repeated && stored_facts.marks.feed != facts.marks.feed {
+        // After an update, the collector's lines are no parts any more, to which a further message could add.
+        let is_update = self.order.is_report && self.order.extent == Extent::Whole;
+        if is_other_id && is_repeated && stored_facts.marks.feed != facts.marks.feed && !is_update {
             self.confirm(position, &stored_facts);
         } else if is_other_id {
             self.events[position].after = None;

@@ -302,7 +302,11 @@ fn an_order_that_is_written_under_several_owners_at_once_ends_whole_with_one_of_
     const ORDER_COUNT: usize = 20;
     let shop = Shop::start();
     let lines = json!([{ "item_id": "mug", "paid": 10 }]);
-    let order = |number: &str, user: &str| json!({ "order_id": number, "user_id": user, "timestamp": shop.ordered_ms, "lines": lines });
+    let order = |number: &str, user: &str| {
+        json!({
+            "order_id": number, "user_id": user, "timestamp": shop.ordered_ms, "lines": lines,
+        })
+    };
     let report = |number: &str, user: &str, event_type: &str, value: u32| {
         json!({
             "user_id": user, "item_id": "mug", "type": event_type, "value": value, "timestamp": shop.ordered_ms,

@@ -1,7 +1,8 @@
 //! Keeps the orders of guests out of other people's accounts.
 //!
-//! An order without a customer is stored under its visitor, or under the guest `session:NUMBER`. Several people may share
-//! a browser, and a session's id may equal an order's number, so either id may become the alias of a stranger's account.
+//! An order without a customer is stored under its visitor, or under the guest `session:NUMBER`. Several people may
+//! share a browser, and a session's id may equal an order's number, so either id may become the alias of a stranger's
+//! account.
 
 use super::{EventIngester, IndexedEvents, IndexedResults, fail_all};
 use crate::data::users::UserAccess;

@@ -4,6 +4,7 @@
 //! The shard stores the part that no event can tell: the served lists, and the contributions of events that have expired
 //! or were erased.
 
+mod erased_orders;
 mod impressions;
 mod role;
 mod table;
@@ -174,7 +175,7 @@ impl ResultCounter<'_> {
                 contributions.extend(self.contribution_to_keep(view, user_id, &|_| true)?);
                 // No history may be too long to be erased. An expiry takes smaller steps instead.
                 limit_counts(&mut contributions, MAX_KEPT_COUNTS);
-                self.split_off_orders(view, &mut contributions)?;
+                self.divide_among_orders(view, &mut contributions)?;
             }
             UserCommand::ExpireEvents { events, .. } => {
                 for (user_id, event_ids) in events {
@@ -194,22 +195,6 @@ impl ResultCounter<'_> {
             return Ok(command);
         }
         Ok(UserCommand::KeepResults { slot: Slot(slots.first), contributions, command: Box::new(command) })
-    }
-
-    /// Moves the totals of an erased user's newest orders into contributions of their own, which stay correctable.
-    fn split_off_orders(&self, view: &dyn StateView, contributions: &mut Vec<UserContribution>) -> Result<()> {
-        let Some(user_id) = contributions.first().map(|whole| whole.user_id.clone()) else { return Ok(()) };
-        for event_ids in self.shard.newest_orders(view, &user_id)? {
-            let Some(mut order) = self.contribution_to_keep(view, &user_id, &|id| event_ids.contains(id))? else {
-                continue;
-            };
-            order.counts.retain(|(key, counts)| {
-                let rest = contributions[0].counts.iter_mut().find(|(other, _)| key.item_id.is_none() && other == key);
-                rest.map(|(_, rest)| rest.accumulate(counts.negated())).is_some()
-            });
-            contributions.push(order);
-        }
-        Ok(())
     }
 
     fn contribution_to_keep(

@@ -229,11 +229,6 @@ impl ResultRules {
         let (view, _) = replica.read_at_leader(deadline, |_| replica.view()).await?;
         let wrap = move || {
             let mut command = self.with_counter(|counter| counter.keep_results(&*view, slots, command))?;
-            if let UserCommand::KeepResults { contributions, command, .. } = &mut command
-                && matches!(command.innermost(), UserCommand::DeleteUser { .. })
-            {
-                self.with_counter(|counter| counter.divide_among_orders(&*view, contributions))?;
-            }
             if !self.has_currencies {
                 mix_kept_results(&mut command);
             }

@@ -24,17 +24,14 @@ struct OrderTotals {
 }
 
 impl ResultCounter<'_> {
-    /// Divides the contributions of an erased user anew. Each but the first then has the totals of one order.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read or a record is corrupt.
-    pub fn divide_among_orders(&self, view: &dyn StateView, contributions: &mut Vec<UserContribution>) -> Result<()> {
+    /// Moves the totals of each of an erased user's orders out of their one contribution, and into a further one.
+    pub(super) fn divide_among_orders(
+        &self,
+        view: &dyn StateView,
+        contributions: &mut Vec<UserContribution>,
+    ) -> Result<()> {
         let Some(user_id) = contributions.first().map(|whole| whole.user_id.clone()) else { return Ok(()) };
-        let mut rest: BTreeMap<ResultKey, ResultCounts> = BTreeMap::new();
-        for (key, counts) in contributions.iter().flat_map(|contribution| &contribution.counts) {
-            rest.entry(key.clone()).or_default().accumulate(*counts);
-        }
-        contributions.truncate(1);
+        let mut rest = BTreeMap::from_iter(contributions[0].counts.iter().cloned());
         let mut size_bytes = encoded_len(&contributions[0]);
 
         let mut orders = self.count_orders(view, &user_id)?;

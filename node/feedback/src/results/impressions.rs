@@ -2,9 +2,6 @@
 //!
 //! The earliest report counts. A report without proof of its list never displaces one that has it.
 
-#[path = "erased_orders.rs"]
-mod erased_orders;
-
 use super::{ResultTable, list_keys, total_key};
 use docent_placement::hash::fingerprint;
 use docent_types::ItemId;

@@ -108,9 +108,7 @@ impl Shop {
     fn erase(&mut self) {
         let erasure = UserCommand::DeleteUser { user_id: user_id(0), erased_ms: 9 * DAY_MS, max_valid_time_ms: None };
         let state = &self.customer.state;
-        let mut command = self.with_counter(|counter| counter.keep_results(state, ALL_SLOTS, erasure)).unwrap();
-        let UserCommand::KeepResults { contributions, .. } = &mut command else { panic!("{command:?}") };
-        self.with_counter(|counter| counter.divide_among_orders(state, contributions)).unwrap();
+        let command = self.with_counter(|counter| counter.keep_results(state, ALL_SLOTS, erasure)).unwrap();
         self.apply(command);
     }
 

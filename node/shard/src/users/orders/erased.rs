@@ -21,10 +21,8 @@ use docent_types::order_owner::OrderHolder;
 use docent_types::results::{ResultCounts, ResultKey, UserContribution};
 use docent_types::{EventId, ItemId, Result, Slot, UserId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// The number of orders that [`UserShard::newest_orders`] returns.
-const MAX_ORDERS: usize = 16;
 /// A reading that would leave more events is ignored, so that no record grows without bound.
 const MAX_EVENTS: usize = 100_000;
 /// The ids of an order with more events have 32 bits. With 16, two of its lines would too often get the same one.
@@ -136,26 +134,6 @@ impl UserShard {
         let hasher = SlotHasher::new(&self.hasher.erasure_mark_key());
         let order_hash = hasher.erasure_hash(&format!("{}\0{number}", holder.hash));
         Anonymizer { hasher, order_hash, has_long_ids: false }
-    }
-
-    /// Returns the ids of the events of each of a user's newest orders. An erasure keeps an order correctable if it has
-    /// a contribution of its own that names one of them.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read or a record is corrupt.
-    pub fn newest_orders(&self, view: &dyn StateView, user_id: &UserId) -> Result<Vec<BTreeSet<String>>> {
-        let mut orders: BTreeMap<String, (i64, BTreeSet<String>)> = BTreeMap::new();
-        self.events(user_id).for_each(view, |event| {
-            if let Some(number) = line_number(event) {
-                let (time_ms, ids) = orders.entry(number.to_owned()).or_default();
-                *time_ms = event.timestamp_ms.max(*time_ms);
-                ids.insert(event.event_id.to_owned());
-            }
-            Ok(())
-        })?;
-        let mut orders = Vec::from_iter(orders.into_values());
-        orders.sort_by_key(|(time_ms, _)| std::cmp::Reverse(*time_ms));
-        Ok(orders.into_iter().take(MAX_ORDERS).map(|(_, ids)| ids).collect())
     }
 
     /// Returns the keys and the values that keep the orders of one user's contributions correctable, before that user

@@ -40,7 +40,7 @@ fn results_and_experiments_count_the_goal_under_its_name_and_print_nothing_about
     };
     poll_until(|| read(&client, "trial"), |experiment| goal_total(experiment) == 4.0);
 
-    for command in [&["results"][..], &["experiment", "show", "trial"]] {
+    for command in [&["results"][..], &["experiments", "show", "trial"]] {
         let printed = cluster.run_cli(command).unwrap();
         assert!(printed.contains("subscribe") && !printed.contains("revenue"), "{printed}");
     }

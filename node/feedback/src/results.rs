@@ -296,7 +296,7 @@ impl ResultCounter<'_> {
                     product,
                     list: role.list,
                     order_event: role.order_event,
-                    goal: None,
+                    goal: role.goal,
                 };
                 user.events.push(DependentEvent { sequence, event, item_id, origin: role.origin, is_selected });
             }

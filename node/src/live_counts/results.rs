@@ -262,6 +262,7 @@ impl ResultsBaseline {
         let old_schema = &self.rules.schema;
         let has_other_types = old_schema.revision != rules.schema.revision
             && (old_schema.types != rules.schema.types
+                || old_schema.goal != rules.schema.goal
                 || old_schema.checkout_is_sale != rules.schema.checkout_is_sale
                 || old_schema.time_zone() != rules.schema.time_zone()
                 || old_schema.purchase_types() != rules.schema.purchase_types());

@@ -2,6 +2,7 @@
 
 use crate::meaning::{ClassifiedEvent, OrderTypes};
 use crate::orders::OrderEvent;
+use crate::sales::goals::GoalAmount;
 use docent_placement::OriginTag;
 use docent_shard::UserShard;
 use docent_shard::users::early_refunds::EarlyRefunds;
@@ -22,13 +23,14 @@ pub(crate) enum ResultRole {
     Dependent(Box<DependentRole>),
 }
 
-/// A click, a purchase or a refund. Its effect depends on the user's other such events.
+/// A click, a purchase, a refund or an event of the goal. Its effect depends on the user's other such events.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DependentRole {
     pub(super) origin: Option<OriginId>,
     /// The fingerprint of the list, if its origin is proven.
     pub(super) list: Option<u64>,
     pub(super) order_event: Option<OrderEvent>,
+    pub(super) goal: Option<GoalAmount>,
 }
 
 impl ResultRole {
@@ -38,20 +40,24 @@ impl ResultRole {
         record: &EventRecord<'_>,
         early_refunds: &EarlyRefunds,
     ) -> ResultRole {
-        // Most events have neither a list nor an order, and a full count would spend its time on their declarations.
-        if record.recommendation_id.is_none() && OrderTypes::Revenue.role(record, schema).is_none() {
+        // Most events have no list, no order and another type than the goal's, and a full count would spend its time on
+        // their declarations.
+        let goal =
+            schema.goal.as_ref().filter(|name| name.starts_with(record.event_type)).and_then(|_| schema.counted_goal());
+        if goal.is_none() && record.recommendation_id.is_none() && OrderTypes::Revenue.role(record, schema).is_none() {
             return ResultRole::Ignored;
         }
         let event = ClassifiedEvent::new(record, schema, OrderTypes::Revenue);
         let origin = proven_origin(shard, record);
+        let goal = GoalAmount::of(&event, goal);
         match OrderEvent::new(&event, early_refunds) {
             Some(_) if record.is_from_browser() => ResultRole::UncountedOrder,
             None if event.is_impression() => ResultRole::Impression(origin),
-            None if !event.is_like() => ResultRole::Ignored,
-            None if origin.is_none() => ResultRole::UncountedClick,
+            None if goal.is_none() && (!event.is_like() || record.recommendation_id.is_none()) => ResultRole::Ignored,
+            None if goal.is_none() && origin.is_none() => ResultRole::UncountedClick,
             order_event => {
                 let list = origin.and(event.clicked_list());
-                ResultRole::Dependent(Box::new(DependentRole { origin, list, order_event }))
+                ResultRole::Dependent(Box::new(DependentRole { origin, list, order_event, goal }))
             }
         }
     }

@@ -6,10 +6,11 @@ use serde_json::{Value, json};
 
 const PAIRS: [[&str; 2]; 4] = [["tent", "mat"], ["rod", "hook"], ["kettle", "mug"], ["pen", "ink"]];
 
-/// Loads goods that are bought in pairs, and books that nobody has read. Everything has the same currency.
+/// Loads goods that are bought in pairs, a bag that everybody views, and books that nobody has read. Everything has the
+/// same currency.
 fn load_shop(client: &NodeClient) {
     let mut items = Vec::new();
-    for id in PAIRS.as_flattened() {
+    for id in PAIRS.as_flattened().iter().chain(&["bag"]) {
         items.push(json!({ "item_id": id, "title": id.to_uppercase(), "attributes": { "currency": "EUR" } }));
     }
     for (id, author) in [("solaris", "Lem"), ("fiasco", "Lem"), ("emma", "Austen")] {
@@ -22,6 +23,9 @@ fn load_shop(client: &NodeClient) {
         for id in PAIRS[user % PAIRS.len()] {
             events.push(json!({ "user_id": format!("u{user}"), "item_id": id, "type": "purchase" }));
         }
+    }
+    for user in 0..40 {
+        events.push(json!({ "user_id": format!("u{user}"), "item_id": "bag", "type": "view" }));
     }
     client.ingest(&events).unwrap();
 }
@@ -55,6 +59,7 @@ fn every_kind_of_list_says_what_raised_each_row() {
         (&ada, "mat", "Often bought with TENT"),
         (&ada, "hook", "Often bought with ROD"),
         (&ada, "fiasco", "Same author as solaris"),
+        (&ada, "bag", "Popular"),
         (&cart, "mat", "Often bought with TENT"),
         (&cart, "ink", "Often bought with PEN"),
         (&json!({ "user_id": "ada", "candidates": ["tent"] }), "tent", "Bought before"),
@@ -66,6 +71,8 @@ fn every_kind_of_list_says_what_raised_each_row() {
         let row = row(&client, request.clone(), id);
         assert_eq!(row["main_reason"]["text"], expected, "{request}: {row}");
     }
+
+    assert_eq!(row(&client, ada, "bag")["reasons"].as_array().map_or(0, Vec::len), 0, "everybody gets the bag");
 
     let full = row(&client, json!({ "item_ids": ["tent", "rod", "pen"] }), "mat");
     let reduced = row(&client, json!({ "item_ids": ["rod", "pen"] }), "mat");

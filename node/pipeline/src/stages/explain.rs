@@ -6,10 +6,12 @@
 //! | `reads` | the reads from shards |
 //! | `choice` | chooses and words the reasons of one row |
 //! | `shared_label` | finds what two items have in common and most others lack |
+//! | `without_history` | finds the items that a list would have without any history |
 
 mod choice;
 pub(crate) mod reads;
 mod shared_label;
+mod without_history;
 
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
@@ -144,7 +146,9 @@ async fn read_row_evidence(
     }
     let mut estimates = Vec::new();
     let mut features = BTreeMap::new();
+    let mut listed_anyway = BTreeSet::new();
     if !is_cart {
+        listed_anyway = or_warn(without_history::items_listed_anyway(context, query, items.len()).await, report);
         estimates = or_warn(reads::estimates(context, query, &candidates).await, report);
         let first_rows = &candidates[..candidates.len().min(MAX_ROWS_WITH_FEATURES)];
         features = or_warn(reads::features(context, query, first_rows).await, report);
@@ -163,6 +167,7 @@ async fn read_row_evidence(
             measured: measured_rows.next().unwrap_or_default(),
             features: features.remove(&item_id).unwrap_or_default(),
             is_backfilled: false,
+            is_listed_anyway: listed_anyway.contains(&item_id),
         };
         rows.insert(item_id, row);
     }
@@ -208,6 +213,7 @@ async fn read_list_evidence<'a>(
     wanted_ids.extend(sample.item_ids.iter().cloned());
     let mut popular_ids = reads::liked_items(context, &ids_from_source(items, ItemSource::Popular)).await;
     popular_ids.extend(sample.best_seller_ids);
+    popular_ids.extend(rows.iter().filter(|(_, row)| row.is_listed_anyway).map(|(item_id, _)| item_id.clone()));
 
     let fetched = context.backend.fetch_items(&wanted_ids, None, context.partial_deadline(80)).await;
     let states = or_warn(fetched.map(|fetched| fetched.states), report);

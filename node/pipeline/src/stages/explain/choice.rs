@@ -47,6 +47,8 @@ pub(super) struct RowEvidence {
     pub(super) measured: MeasuredRow,
     pub(super) features: Vec<FeatureContribution>,
     pub(super) is_backfilled: bool,
+    /// True if the list would have the item without any history.
+    pub(super) is_listed_anyway: bool,
 }
 
 impl RowEvidence {
@@ -67,7 +69,7 @@ pub(super) struct ListEvidence<'a> {
     pub(super) evidence: SimilarityEvidence,
     /// The items that reasons may name.
     pub(super) nameable: BTreeMap<ItemId, Item>,
-    /// The catalog's best sellers, and those rows from the popularity ranking that have likes.
+    /// The catalog's best sellers, and the rows that their likes alone put into the list.
     pub(super) popular_ids: BTreeSet<ItemId>,
     pub(super) label_counts: LabelCounts<'a>,
 }
@@ -87,6 +89,7 @@ impl ListEvidence<'_> {
                 let in_same_order = row.measured.effects.iter().filter(|effect| effect.order_strength > 0.0);
                 in_same_order.map(|effect| (effect.item_id.clone(), effect.order_strength)).collect()
             }
+            _ if row.is_listed_anyway => Vec::new(),
             _ => match row.measured.median_drop {
                 Some(median_drop) => self.measured_causes(item, row, median_drop),
                 None => row.estimates.clone(),

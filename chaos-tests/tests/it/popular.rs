@@ -171,6 +171,26 @@ fn an_item_is_recommended_only_between_its_availability_and_expiry_times() {
 }
 
 #[test]
+fn the_live_version_gives_popular_items_the_memory_that_its_job_has_chosen() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    // Every day has its own story, which 20 new visitors read besides an article. The oldest story ran for two days.
+    let mut events = Vec::new();
+    for visitor in 0..220 {
+        let user = format!("u{visitor}");
+        let story = format!("story-{}", (visitor / 20).min(9));
+        let minutes_ago = 10 + visitor * MINUTES_PER_DAY / 20;
+        events.push(event_minutes_ago(&user, &story, "like", minutes_ago + 1));
+        events.push(event_minutes_ago(&user, &format!("article-{}", visitor % 50), "like", minutes_ago));
+    }
+    client.ingest(&events).unwrap();
+    wait_for_popular(&client, "n=1", &["story-9"]);
+    let summary = cluster.run_cli(&["train", "--algorithm", "blend", "--dim", "4", "--wait", "--force"]).unwrap();
+    assert!(summary.contains("half-life"), "{summary}");
+    wait_for_popular(&client, "n=1", &["story-0"]);
+}
+
+#[test]
 fn best_sellers_follow_the_imported_orders_of_each_store() {
     let cluster = start_single_node();
     let client = cluster.client(0);

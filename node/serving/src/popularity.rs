@@ -14,10 +14,13 @@ mod decline;
 pub mod exposure_report;
 #[cfg(test)]
 mod goal_tests;
+mod pause;
 pub mod replay;
+mod short_memory;
 mod stores;
 
 pub(crate) use clicks::RatedItem;
+pub use short_memory::ShortMemory;
 
 use crate::algorithm::LikeBucket;
 use crate::bursts;
@@ -41,6 +44,7 @@ use docent_types::{ItemId, Slot};
 use indexmap::IndexMap;
 use indexmap::map::Entry;
 use parking_lot::Mutex;
+use std::borrow::Cow;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -99,6 +103,7 @@ pub struct PopularityIndex {
 struct ScoreRules {
     traffic: TrafficRatios,
     conversion: Option<ConversionPrior>,
+    short_memory: Option<ShortMemory>,
     /// See [`PopularityIndex::set_anonymity_threshold`].
     anonymity_threshold: u32,
 }
@@ -108,7 +113,7 @@ struct ScoreRules {
 struct DecayedScore {
     /// In units of [`SCORE_PER_LIKE`].
     value: i64,
-    /// The score in likes before it is weighted by conversion.
+    /// The score in likes before it is weighted by conversion and by a short memory.
     likes: f32,
     /// The decayed number of goals. It includes bursts, as the counts by store do.
     goals: f32,
@@ -279,16 +284,24 @@ impl PopularityEntry {
         Some((score * SCORE_PER_LIKE as f32) as i64)
     }
 
-    /// Sums likes minus dislikes, decayed by their age. A positive sum is lowered if the item's likes have collapsed,
-    /// and is then weighted by their conversion.
+    /// Sums likes minus dislikes, decayed by their age. A positive sum is raised if the item is back after a pause,
+    /// and lowered if its likes have collapsed. It is then mixed with the recent likes, and weighted by conversion.
     fn decayed_score(&self, now: i32, rules: &ScoreRules) -> DecayedScore {
         let sums = DecayedSums::new(self.ranked_buckets(), now, rules.anonymity_threshold);
         let mut likes = sums.likes - sums.dislikes;
         let mut value = likes;
         if likes > 0 {
-            likes = (likes as f64 * rules.traffic.decline_factor(self.ranked_buckets(), now)).ceil() as i64;
+            let buckets = pause::fill_pause(self.ranked_buckets(), now, rules.anonymity_threshold);
+            if let Cow::Owned(filled) = &buckets {
+                likes = DecayedSums::new(filled, now, rules.anonymity_threshold).likes - sums.dislikes;
+            }
+            likes = (likes as f64 * rules.traffic.decline_factor(&buckets, now)).ceil() as i64;
+            let mut score = likes as f64;
+            if let Some(memory) = rules.short_memory {
+                score = memory.mix(score, &buckets, now, rules.anonymity_threshold);
+            }
             let factor = rules.conversion.map_or(1.0, |conversion| conversion.decayed_factor(sums));
-            value = (likes as f64 * factor).ceil() as i64;
+            value = (score * factor).ceil() as i64;
         }
         let undiscounted =
             if self.discounted.is_some() { DecayedSums::new(&self.counts.buckets, now, 0) } else { sums };
@@ -540,7 +553,21 @@ impl PopularityIndex {
         if day_number(previous) != day_number(self.now) {
             self.refit_score_rules();
             self.recompute_scores();
+        } else if let Some(memory) = self.rules.short_memory
+            && memory.reference_period(previous) != memory.reference_period(self.now)
+        {
+            self.rebuild_ranking();
         }
+    }
+
+    /// Sets how much more the latest likes count without a window. Returns true if that has changed.
+    pub(crate) fn set_short_memory(&mut self, memory: Option<ShortMemory>) -> bool {
+        if self.rules.short_memory == memory {
+            return false;
+        }
+        self.rules.short_memory = memory;
+        self.rebuild_ranking();
+        true
     }
 
     /// Sets the number of users below which an item's likes, or its dislikes, count as none. It applies to a time window
@@ -1038,6 +1065,52 @@ mod tests {
         for (left, right) in ids.iter().flat_map(|left| ids.iter().map(move |right| (left, right))) {
             assert_eq!(PrefixedItemId::from(left).cmp(&right.into()), left.cmp(right), "{left} and {right}");
         }
+    }
+
+    /// Returns an item's likes on each of the days with these ages, oldest first.
+    fn steady(likes: i32, ages_in_days: std::ops::Range<i32>) -> Vec<DayRow> {
+        ages_in_days.rev().map(|age| (TODAY - age, likes, 0)).collect()
+    }
+
+    #[test]
+    fn a_best_seller_returns_to_the_top_when_it_sells_again_under_any_memory() {
+        let sold_out = steady(4, 27..100);
+        let back = [sold_out.clone(), steady(4, 0..2)].concat();
+        let mut popularity = popularity(&[("back", &back), ("other", &steady(2, 0..100)), ("sold out", &sold_out)]);
+        popularity.add_catalog_counts(&popularity_counts(&steady(50, 0..100)));
+        for hours in [0, 24, 216] {
+            popularity.set_short_memory(ShortMemory::from_half_life(hours));
+            assert_eq!(top(&popularity, 3, PopularityFilter::default()), ["back", "other", "sold out"], "{hours} h");
+        }
+    }
+
+    #[test]
+    fn a_short_memory_prefers_what_several_users_liked_lately_and_keeps_the_scale_of_a_steady_item() {
+        let mut popularity = popularity(&[
+            ("last week", &[(TODAY - 7, 12, 0)]),
+            ("one fan", &[(TODAY - 50, 3, 0), (TODAY, 1, 0)]),
+            ("steady", &steady(10, 0..100)),
+            ("today", &[(TODAY, 5, 0)]),
+        ]);
+        let slow_score = popularity.score(&id("steady"));
+        assert_eq!(top(&popularity, 4, PopularityFilter::default()), ["steady", "last week", "today", "one fan"]);
+        popularity.set_short_memory(ShortMemory::from_half_life(24));
+        assert_eq!(top(&popularity, 4, PopularityFilter::default()), ["steady", "today", "last week", "one fan"]);
+        assert!((0.7..1.3).contains(&(popularity.score(&id("steady")) / slow_score)));
+        popularity.set_time(noon_ms(TODAY + 300));
+        assert_eq!(top(&popularity, 4, PopularityFilter::default()), ["steady", "last week", "today", "one fan"]);
+    }
+
+    #[test]
+    fn a_replica_that_starts_later_in_the_day_has_the_same_scores_under_a_short_memory() {
+        let evening_ms = noon_ms(TODAY) + 8 * docent_types::HOUR_MS;
+        let memory = ShortMemory::from_half_life(8);
+        let [mut early, mut late] = [(); 2].map(|()| popularity(&[("a", &[(TODAY, 5, 0)])]));
+        early.set_short_memory(memory);
+        early.set_time(evening_ms);
+        late.set_time(evening_ms);
+        late.set_short_memory(memory);
+        assert_eq!(early.score(&id("a")), late.score(&id("a")));
     }
 
     #[test]

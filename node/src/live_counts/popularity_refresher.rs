@@ -9,10 +9,11 @@ use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{Clock, Deadline};
 use docent_serving::item_table::ItemTable;
+use docent_serving::popularity::ShortMemory;
 use docent_serving::shard_popularity::{ShardPopularity, may_be_truncated};
 use docent_types::collection::CollectionState;
 use docent_types::command::ItemCommand;
-use docent_types::quality::scoring::RATINGS_OUTWEIGH_CHOICES;
+use docent_types::quality::scoring::{POPULARITY_HALF_LIFE, RATINGS_OUTWEIGH_CHOICES};
 use docent_types::{Keyspace, Result, ShardId, codec};
 use futures::future::{join_all, try_join_all};
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,6 +120,9 @@ impl PopularityRefresher {
         let collection = self.gateway.routing_collection();
         table.advance_to(now_ms);
         table.set_anonymity_threshold(collection.schema.anonymity_threshold);
+        let live = collection.live_model();
+        let half_life_hours = live.and_then(|model| model.metrics.get(POPULARITY_HALF_LIFE));
+        table.set_short_memory(half_life_hours.and_then(|hours| ShortMemory::from_half_life(*hours as u16)));
         let handover = RetiredCountSources::new(&collection, table);
         let user_shards = collection.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id);
         let fetches = user_shards
@@ -130,7 +134,6 @@ impl PopularityRefresher {
         }
         let is_complete = results.iter().all(Result::is_ok) && handover_result.is_ok();
         block_in_place_if(table.has_many_unpublished_counts(), || table.publish_changed_counts());
-        let live = collection.live_model();
         table.refit_click_model(live.is_some_and(|model| model.metrics.contains_key(RATINGS_OUTWEIGH_CHOICES)));
         for local in &item_replicas {
             local.items.serving.titles().clear_if_idle(now_ms);

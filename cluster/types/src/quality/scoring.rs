@@ -18,8 +18,11 @@ pub const RATING_METRICS: [&str; 4] = ["ratings.users", RATING_WEIGHT, "ratings.
 /// Present if held-out likes only tell what was shown, so that a low NDCG is no evidence against the version. Jobs
 /// record it from format 35 on.
 pub const RATINGS_OUTWEIGH_CHOICES: &str = "ratings.outweigh_choices";
+/// The half-life in hours of the short memory by which popular items are ranked while the version is live. It is absent
+/// if the slow decay alone does as well.
+pub const POPULARITY_HALF_LIFE: &str = "popularity.half_life_hours";
 /// The metrics that an incremental version takes from its parent, whose ranker it keeps.
-pub const INHERITED_METRICS: [&str; 2] = [RATING_WEIGHT, RATINGS_OUTWEIGH_CHOICES];
+pub const INHERITED_METRICS: [&str; 3] = [RATING_WEIGHT, RATINGS_OUTWEIGH_CHOICES, POPULARITY_HALF_LIFE];
 
 /// Returns the notes for a version's summary.
 pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Vec<String> {
@@ -49,6 +52,9 @@ pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Vec<String> {
     }
     if metrics.contains_key(RATINGS_OUTWEIGH_CHOICES) {
         notes.push("what users rate follows only what they are shown, so NDCG does not judge this version".to_owned());
+    }
+    if let Some(hours) = metrics.get(POPULARITY_HALF_LIFE) {
+        notes.push(format!("new visitors follow the latest likes, so popular items use a half-life of {hours} hours"));
     }
     let not_replayed: Vec<&str> =
         metrics.keys().filter_map(|metric| metric.strip_prefix(NOT_REPLAYED_PREFIX)).collect();

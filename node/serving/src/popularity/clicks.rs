@@ -181,7 +181,7 @@ impl PopularityIndex {
         store_code: Option<&str>,
     ) -> Option<RatedItem> {
         let mut rated = self.rate_item(id, fingerprint, user, ClickFeature::FallbackPopularity)?;
-        if self.rules.conversion.is_some() || store_code.is_some() {
+        if self.rules.conversion.is_some() || self.rules.short_memory.is_some() || store_code.is_some() {
             let score = self.score_in_store(&ItemId::new(id).ok()?, store_code);
             rated.features[ClickFeature::FallbackPopularity] = score.max(0.0).ln_1p();
         }

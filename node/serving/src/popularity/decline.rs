@@ -14,10 +14,10 @@ const WINDOW_DAYS: [i32; 3] = [14, 28, 56];
 const BASELINE_WINDOWS: i32 = 4;
 /// With fewer likes than this in a baseline, an item is not judged.
 pub(super) const MIN_BASELINE_LIKES: i64 = 20;
-/// A decline begins to count at the first of these numbers of standard deviations, and counts fully at the second.
+/// A difference begins to count at the first of these numbers of standard deviations, and counts fully at the second.
 const STANDARD_DEVIATIONS: [f64; 2] = [3.0, 4.2];
 /// An item that keeps this share of its expected likes has not collapsed, however certain its decline is.
-const MIN_ORDINARY_SHARE: f64 = 0.5;
+pub(super) const MIN_ORDINARY_SHARE: f64 = 0.5;
 /// Ratios of traffic are rounded to multiples of the reciprocal of this, so that scores are rarely recomputed.
 const RATIO_STEPS: f64 = 128.0;
 
@@ -44,6 +44,14 @@ fn count_likes(buckets: &[BucketCounts], now: i32) -> [WindowLikes; WINDOW_DAYS.
         }
     }
     windows
+}
+
+/// Returns how certain it is, from 0 to 1, that chance does not explain by how much one count of likes exceeds another.
+pub(super) fn certainty_of_excess(higher: f64, lower: f64) -> f64 {
+    // The square root of a Poisson count has a standard deviation of one half.
+    let deviations = 2.0 * (higher.sqrt() - lower.sqrt());
+    let [from, to] = STANDARD_DEVIATIONS;
+    ((deviations - from) / (to - from)).clamp(0.0, 1.0)
 }
 
 /// Returns the likes that a window would have at the highest rate that any span of its latest days proves.
@@ -81,10 +89,7 @@ impl TrafficRatios {
             }
             let observed = likes.recent as f64;
             let expected = likes.baseline as f64 * ratio;
-            // The square root of a Poisson count has a standard deviation of one half.
-            let deviations = 2.0 * (expected.sqrt() - observed.sqrt());
-            let [from, to] = STANDARD_DEVIATIONS;
-            let certainty = ((deviations - from) / (to - from)).clamp(0.0, 1.0);
+            let certainty = certainty_of_excess(expected, observed);
             if certainty == 0.0 {
                 continue;
             }
@@ -96,14 +101,14 @@ impl TrafficRatios {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use docent_feedback::popularity_counts::PERIODS_PER_DAY;
     use std::ops::Range;
 
-    const NOW: i32 = 20_000 * PERIODS_PER_DAY;
+    pub(in crate::popularity) const NOW: i32 = 20_000 * PERIODS_PER_DAY;
 
-    fn daily(likes: i32, ages_in_days: Range<i32>) -> Vec<BucketCounts> {
+    pub(in crate::popularity) fn daily(likes: i32, ages_in_days: Range<i32>) -> Vec<BucketCounts> {
         let starts = ages_in_days.rev().map(|age| NOW - age * PERIODS_PER_DAY);
         starts.map(|start| BucketCounts { start, likes, ..BucketCounts::default() }).collect()
     }

@@ -1,6 +1,6 @@
 //! Ranks items by popularity as it was at an earlier moment, so that a training job can measure that list.
 
-use super::{PopularityEntry, PopularityIndex};
+use super::{PopularityEntry, PopularityIndex, ScoreRules, ShortMemory};
 use docent_feedback::popularity_counts::{BucketLayout, GoalSignal, PopularityCounts, TimedFeedback, UserItemSignal};
 use docent_types::burst::HistoryDepth;
 use serde::{Deserialize, Serialize};
@@ -33,8 +33,14 @@ impl ReplayedLike {
     }
 }
 
-/// Returns the fingerprints of the items that were popular just before `now_ms`, best first.
-pub fn rank_likes(likes: &[ReplayedLike], goals: &[ReplayedLike], now_ms: i64, anonymity_threshold: u32) -> Vec<u64> {
+/// Returns, for each of `memories`, the fingerprints of the items that were popular just before `now_ms`, best first.
+pub fn rank_likes(
+    likes: &[ReplayedLike],
+    goals: &[ReplayedLike],
+    now_ms: i64,
+    anonymity_threshold: u32,
+    memories: &[Option<ShortMemory>],
+) -> Vec<Vec<u64>> {
     let layout = BucketLayout::at(now_ms);
     let mut catalog = PopularityCounts::default();
     let mut items: HashMap<u64, PopularityEntry, foldhash::fast::RandomState> = HashMap::default();
@@ -49,15 +55,20 @@ pub fn rank_likes(likes: &[ReplayedLike], goals: &[ReplayedLike], now_ms: i64, a
     index.set_time(now_ms);
     index.set_anonymity_threshold(anonymity_threshold);
     index.add_catalog_counts(&catalog);
-    let mut ranked = Vec::with_capacity(items.len());
-    for (item, entry) in items {
-        let score = entry.decayed_score(index.now, &index.rules).value;
-        if score > 0 {
-            ranked.push((Reverse(score), item));
+    let mut rankings = Vec::with_capacity(memories.len());
+    for &short_memory in memories {
+        let rules = ScoreRules { short_memory, ..index.rules };
+        let mut ranked = Vec::with_capacity(items.len());
+        for (item, entry) in &items {
+            let score = entry.decayed_score(index.now, &rules).value;
+            if score > 0 {
+                ranked.push((Reverse(score), *item));
+            }
         }
+        ranked.sort_unstable();
+        rankings.push(ranked.into_iter().map(|(_, item)| item).collect());
     }
-    ranked.sort_unstable();
-    ranked.into_iter().map(|(_, item)| item).collect()
+    rankings
 }
 
 #[cfg(test)]
@@ -68,6 +79,6 @@ mod tests {
     fn a_user_counts_once_for_an_item_and_the_future_does_not_count() {
         let likes = [(1, 1, Some(2)), (2, 1, Some(3)), (3, 1, None), (4, 2, None), (5, 2, Some(9)), (9, 3, None)];
         let likes = likes.map(|(time_ms, item, replaced_ms)| ReplayedLike { time_ms, item, replaced_ms });
-        assert_eq!(rank_likes(&likes, &[], 9, 1), [2, 1]);
+        assert_eq!(rank_likes(&likes, &[], 9, 1, &[None]), [[2, 1]]);
     }
 }

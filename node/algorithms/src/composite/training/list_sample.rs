@@ -18,7 +18,7 @@ use std::sync::Arc;
 const MAX_LIKES: usize = 8_192;
 /// The number of a virtual worker's orders, 1,024 in total. Each costs a search.
 const MAX_ORDERS: usize = 16;
-/// The number of a virtual worker's new visitors, 4,096 in total.
+/// The number of a virtual worker's new visitors on each side of the cut, 4,096 in total.
 const MAX_VISITORS: usize = 64;
 
 /// The items that a list at some time should have had.
@@ -47,6 +47,8 @@ pub(super) struct ListSample {
     pub(super) orders: Vec<HeldOutOrder>,
     /// For users who began after the cut, the sales that their first list could have been credited with.
     pub(super) new_visitors: Vec<WantedItems>,
+    /// The same for the last users who began before the cut, without their events after it. Oldest first.
+    pub(super) earlier_visitors: Vec<WantedItems>,
 }
 
 impl ListSample {
@@ -58,10 +60,25 @@ impl ListSample {
             merged.popular_likes.extend(sample.popular_likes);
             merged.orders.extend(sample.orders);
             merged.new_visitors.extend(sample.new_visitors);
+            merged.earlier_visitors.extend(sample.earlier_visitors);
         }
         merged.sales.sort_unstable();
         merged.new_visitors.sort_by_key(|visitor| visitor.time_ms);
+        merged.earlier_visitors.sort_by_key(|visitor| visitor.time_ms);
         merged
+    }
+
+    /// Returns true if a visitor who began at `time_ms` would be among the last [`MAX_VISITORS`] before the cut.
+    fn wants_earlier_visitor(&self, time_ms: i64) -> bool {
+        self.earlier_visitors.len() < MAX_VISITORS || time_ms > self.earlier_visitors[0].time_ms
+    }
+
+    fn add_earlier_visitor(&mut self, visitor: WantedItems) {
+        let position = self.earlier_visitors.partition_point(|other| other.time_ms < visitor.time_ms);
+        self.earlier_visitors.insert(position, visitor);
+        if self.earlier_visitors.len() > MAX_VISITORS {
+            self.earlier_visitors.remove(0);
+        }
     }
 
     /// Drops all but the newest [`MAX_LIKES`] of each list of likes that is longer than `max_len`.
@@ -94,7 +111,16 @@ impl Replayer {
                 continue;
             }
             let user = TimelineView::from_decoded(side, &timeline);
+            let earlier_sale_count = sample.sales.len();
             self.sample_likes(user, &mut sample);
+            let first_sale_ms = sample.sales[earlier_sale_count..].iter().map(|sale| sale.time_ms).min();
+            if first_sale_ms.is_some_and(|time_ms| time_ms < cut_ms && sample.wants_earlier_visitor(time_ms)) {
+                let mut events = user.events(side.user_hashes[row]).all;
+                events.retain(|event| event.timestamp_ms < cut_ms && !self.is_ancillary(user, event));
+                if let Some(visitor) = self.first_sales(user, &events) {
+                    sample.add_earlier_visitor(visitor);
+                }
+            }
             sample.drop_old_likes(2 * MAX_LIKES);
             if !timeline.has_held_out_events() {
                 continue;
@@ -102,8 +128,7 @@ impl Replayer {
 
             let mut events = user.events(side.user_hashes[row]).all;
             let is_new = timeline.trained.is_empty() && events.iter().all(|event| event.timestamp_ms >= cut_ms);
-            events.retain(|event| event.timestamp_ms >= cut_ms);
-            events.retain(|event| !self.ancillary_items.contains(&fingerprint(user.item_id(event.item))));
+            events.retain(|event| event.timestamp_ms >= cut_ms && !self.is_ancillary(user, event));
             if is_new && sample.new_visitors.len() < MAX_VISITORS {
                 sample.new_visitors.extend(self.first_sales(user, &events));
             }
@@ -113,6 +138,10 @@ impl Replayer {
         }
         sample.drop_old_likes(MAX_LIKES);
         sample
+    }
+
+    fn is_ancillary(&self, user: TimelineView<'_>, event: &TimelineEvent) -> bool {
+        self.ancillary_items.contains(&fingerprint(user.item_id(event.item)))
     }
 
     fn sample_likes(&self, user: TimelineView<'_>, sample: &mut ListSample) {

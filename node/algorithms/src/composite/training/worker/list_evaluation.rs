@@ -1,6 +1,8 @@
 //! Compares personal lists, the items that are bought together, and a new visitor's list with recent best sellers. It
 //! runs on the ranker worker, and nothing is fitted on its results.
 
+mod popular_items;
+
 use super::{CompositeWorker, too_early};
 use crate::channels::CompositeQuery;
 use crate::composite::ModelParameters;
@@ -18,15 +20,12 @@ use docent_model::metrics::RankingMetrics;
 use docent_model::ranker::NDCG_CUTOFF;
 use docent_placement::hash::fingerprint;
 use docent_serving::algorithm::{RowsByItem, UserFeedback};
-use docent_serving::popularity::replay::rank_likes;
 use docent_train::TrainError;
 use docent_types::ItemId;
-use docent_types::quality::lists::{BOUGHT_TOGETHER, NEW_VISITORS};
+use docent_types::quality::lists::BOUGHT_TOGETHER;
+use popular_items::PopularReplay;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// The number of moments for which a new visitor's list is computed. Its baseline is just as old.
-const POPULAR_LIST_COUNT: usize = 8;
 
 impl CompositeWorker {
     /// Returns `None` unless the data is split at one time.
@@ -38,7 +37,7 @@ impl CompositeWorker {
         self.session.compute(move || Some(Arc::new(ListSample::merge(samples)))).await
     }
 
-    /// Returns the metrics of [`NEW_VISITORS`], and those of [`BOUGHT_TOGETHER`] if the model learns from orders.
+    /// Returns the metrics of popular items, and those of [`BOUGHT_TOGETHER`] if the model learns from orders.
     pub(super) async fn evaluate_lists(
         &self,
         sample: Arc<ListSample>,
@@ -54,8 +53,7 @@ impl CompositeWorker {
         let counts_goals = schema.goal.is_some() || has_reported_orders;
         let anonymity_threshold = schema.anonymity_threshold;
         let work = move || {
-            let mut metrics =
-                compare_with_best_sellers(NEW_VISITORS, &score_visitors(&sample, counts_goals, anonymity_threshold));
+            let mut metrics = PopularReplay { sample: &sample, counts_goals, anonymity_threshold }.metrics();
             if let Some(served) = order_ndcgs {
                 let carts = sample.orders.iter().map(|order| (&*order.cart_item, &order.other_lines));
                 metrics.extend(compare_with_best_sellers(BOUGHT_TOGETHER, &score_item_pages(&sample, carts, served)));
@@ -151,22 +149,6 @@ pub(super) fn score_item_pages<'a>(
         let rankings = baseline.advance_to(wanted.time_ms);
         let best_sellers = rankings.map(|ranking| ndcg(ranking.items().filter(|item| *item != own), wanted));
         scores.push(PairedNdcg { served, best_sellers });
-    }
-    scores
-}
-
-fn score_visitors(sample: &ListSample, counts_goals: bool, anonymity_threshold: u32) -> Vec<PairedNdcg> {
-    let mut baseline = BestSellers::new(&sample.sales);
-    let mut scores = Vec::new();
-    let goals = if counts_goals { sample.sales.as_slice() } else { &[] };
-    for visitors in sample.new_visitors.chunks(sample.new_visitors.len().div_ceil(POPULAR_LIST_COUNT).max(1)) {
-        let now_ms = visitors[0].time_ms;
-        let popular = rank_likes(&sample.popular_likes, goals, now_ms, anonymity_threshold);
-        let rankings = baseline.advance_to(now_ms);
-        for visitor in visitors {
-            let best_sellers = rankings.map(|ranking| ndcg(ranking.items(), visitor));
-            scores.push(PairedNdcg { served: ndcg(popular.iter().copied(), visitor), best_sellers });
-        }
     }
     scores
 }

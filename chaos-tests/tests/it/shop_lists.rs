@@ -214,6 +214,44 @@ fn a_pending_event_counts_in_its_list_as_a_stored_one_would_and_leaves_no_trace(
 }
 
 #[test]
+fn a_purchase_ends_the_search_for_a_mattress_until_it_is_reopened_but_not_for_coffee() {
+    const KINDS: [&str; 3] = ["mattress", "coffee", "pillow"];
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    let mut items = Vec::new();
+    for kind in KINDS {
+        items.extend((0..8).map(|model| json!({ "item_id": format!("{kind}-{model}"), "categories": [kind] })));
+    }
+    must(client.put("/v1/items", &json!({ "items": items })));
+    let shop = |customer: u64, kind: &str, day: u64| {
+        let model = |offset: u64| format!("{kind}-{}", (customer / 2 + day + offset) % 8);
+        let views = (0..3).map(|offset| event(customer, &model(offset), "view", day));
+        Vec::from_iter(views.chain([event(customer, &model(0), "purchase", day)]))
+    };
+    let mut events = Vec::new();
+    for customer in 0..60 {
+        let [first, later] = if customer % 2 == 0 { ["mattress", "pillow"] } else { ["coffee", "coffee"] };
+        events.extend([shop(customer, first, 0), shop(customer, later, 4)].concat());
+    }
+    client.ingest(&events).unwrap();
+    cluster.run_cli(&["train", "--algorithm", "hybrid", "--dim", "4", "--wait", "--force"]).unwrap();
+
+    let lowered_kinds = |customer: u64| {
+        let request = json!({ "user_id": format!("u{customer}"), "n": 24, "features": true, "deadline_ms": 30_000 });
+        let response = client.recommend_with(request).unwrap();
+        let rows = response["items"].as_array().unwrap().iter();
+        let lowered = rows.filter(|row| row["features"].to_string().contains("ended_search"));
+        BTreeSet::from_iter(lowered.map(|row| row["id"].as_str().unwrap().split('-').next().unwrap().to_owned()))
+    };
+    client.ingest(&[shop(100, "mattress", 5), shop(100, "coffee", 5)].concat()).unwrap();
+    eventually("only mattresses are lowered", || lowered_kinds(100) == ["mattress".to_owned()].into());
+    let first_rows = item_ids(&client.recommend_with(json!({ "user_id": "u100", "n": 5 })).unwrap());
+    assert!(first_rows.iter().all(|id| !id.starts_with("mattress")), "{first_rows:?}");
+    client.ingest(&[event(100, "mattress-3", "view", 6)]).unwrap();
+    assert!(lowered_kinds(100).is_empty());
+}
+
+#[test]
 fn a_job_measures_each_kind_of_list_beside_recent_best_sellers() {
     let cluster = start_single_node();
     let client = cluster.client(0);

@@ -20,6 +20,7 @@
 //! | [`category_means`] | mean rows of categories, for items added after training |
 //! | [`priors`] | the lift of items given a user's attributes or a request's context |
 //! | [`term_priors`] | the terms that go with a user's attributes, and those that their first likes share |
+//! | [`ended_searches`] | the kinds of items that their buyers do not look for again |
 //! | [`blend`] | a weighted combination of several models' scores, and the search for its weights |
 //! | [`ratings`] | biased matrix factorization of good and bad ratings |
 //! | [`trend`] | decayed counts of likes, and how an item's recent likes compare with its earlier ones |
@@ -40,6 +41,7 @@ pub mod content;
 pub mod discriminant;
 pub mod ease;
 pub mod embedding;
+pub mod ended_searches;
 pub mod evaluation;
 pub mod fold_in;
 pub mod full_ranking;

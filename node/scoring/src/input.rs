@@ -77,6 +77,8 @@ pub struct ItemEvidence {
     pub attribute_match: f32,
     /// The probability that the user chose their likes for a content term that this item has, from 0 to 1.
     pub shared_term_match: f32,
+    /// How certain it is that a purchase has ended the user's search for this kind of item, from 0 to 1.
+    pub ended_search: f32,
     /// The kilometers to the nearest liked item or to the request. `None` unless the item and a like have locations.
     pub distance_km: Option<f32>,
     /// The probability that the user likes the item once they try it, less that for an average item. 0 if unknown.

@@ -3,7 +3,7 @@
 //! To add a term, write a file like `terms/cart.rs` and list it here.
 
 use crate::terms::{
-    attributes, boost, cart, clicks, cold_start, distance, freshness, ratings, same_order, shared_term,
+    attributes, boost, cart, clicks, cold_start, distance, ended_search, freshness, ratings, same_order, shared_term,
 };
 use crate::{LiveTerm, ModelTerm};
 
@@ -50,6 +50,7 @@ pub const PERSONAL: ScoringPlan = ScoringPlan {
         shared_term::TERM,
         cart::TERM,
         distance::TERM,
+        ended_search::TERM,
         ratings::TERM,
     ],
     live_terms: PERSONAL_LIVE_TERMS,

@@ -6,6 +6,7 @@ pub mod cart;
 pub mod clicks;
 pub mod cold_start;
 pub mod distance;
+pub mod ended_search;
 pub mod freshness;
 pub mod ratings;
 pub mod same_order;

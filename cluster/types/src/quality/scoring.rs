@@ -21,8 +21,11 @@ pub const RATINGS_OUTWEIGH_CHOICES: &str = "ratings.outweigh_choices";
 /// The half-life in hours of the short memory by which popular items are ranked while the version is live. It is absent
 /// if the slow decay alone does as well.
 pub const POPULARITY_HALF_LIFE: &str = "popularity.half_life_hours";
+/// The number of categories, tags and words whose items the term `ended_search` lowers after a purchase, if any.
+pub const ENDED_SEARCH_KINDS: &str = "ended_search.kinds";
 /// The metrics that an incremental version takes from its parent, whose ranker it keeps.
-pub const INHERITED_METRICS: [&str; 3] = [RATING_WEIGHT, RATINGS_OUTWEIGH_CHOICES, POPULARITY_HALF_LIFE];
+pub const INHERITED_METRICS: [&str; 4] =
+    [RATING_WEIGHT, RATINGS_OUTWEIGH_CHOICES, POPULARITY_HALF_LIFE, ENDED_SEARCH_KINDS];
 
 /// Returns the notes for a version's summary.
 pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Vec<String> {
@@ -55,6 +58,9 @@ pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Vec<String> {
     }
     if let Some(hours) = metrics.get(POPULARITY_HALF_LIFE) {
         notes.push(format!("new visitors follow the latest likes, so popular items use a half-life of {hours} hours"));
+    }
+    if metrics.contains_key(ENDED_SEARCH_KINDS) {
+        notes.push("buyers of some kinds of items do not come back for another, so a purchase lowers them".to_owned());
     }
     let not_replayed: Vec<&str> =
         metrics.keys().filter_map(|metric| metric.strip_prefix(NOT_REPLAYED_PREFIX)).collect();

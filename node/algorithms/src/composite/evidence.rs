@@ -5,6 +5,7 @@ use super::query::LikedItem;
 use crate::channels::{ChannelScores, CompositeQuery, PreferredTerms};
 use crate::items::ItemEntry;
 use docent_model::content::SparseVector;
+use docent_model::ended_searches::EndedKind;
 use docent_model::term_priors::strongest_match;
 use docent_scoring::terms::cold_start::MAX_FEW_LIKES;
 use docent_scoring::terms::shared_term::ESTABLISHED_HISTORY_LEN;
@@ -46,9 +47,18 @@ impl ModelParameters {
                 && self.similarity.as_ref().is_some_and(|similarity| similarity.catalog.is_new(item)),
             attribute_match: by_attribute.iter().map(|terms| strongest_match(terms, &item.terms)).sum(),
             shared_term_match: strongest_match(shared, &item.terms),
+            ended_search: self.ended_search(query, item),
             distance_km: scores.km_to_history.map(|km| km.min(km_to_request)),
             predicted_rating: self.predicted_rating(query, item),
         }
+    }
+
+    fn ended_search(&self, query: &CompositeQuery, item: &ItemEntry) -> f32 {
+        if self.ended_kinds.is_empty() {
+            return 0.0;
+        }
+        let kinds = item.terms.iter().filter_map(|(term, _)| self.ended_kinds.get(term));
+        kinds.filter(|kind| is_search_over(query, kind)).map(|kind| kind.certainty).fold(0.0, f32::max)
     }
 
     /// It is 0 for an item that the user already likes, so that other people's ratings do not affect buying again.
@@ -57,4 +67,11 @@ impl ModelParameters {
         let is_liked = query.history.sources().liked.binary_search(&item.fingerprint).is_ok();
         if is_liked { 0.0 } else { ratings.predict(user, item.fingerprint) }
     }
+}
+
+/// Returns true if the user's newest item of a kind is one that they bought. Looking at another one reopens the search.
+fn is_search_over(query: &CompositeQuery, kind: &EndedKind) -> bool {
+    let own_items = query.own_fingerprints().iter().zip(&query.past_likes);
+    let of_kind = own_items.filter(|(item, _)| kind.items.binary_search(item).is_ok()).map(|(_, past)| past);
+    of_kind.min_by_key(|past| (past.likes_since, !past.is_purchased)).is_some_and(|past| past.is_purchased)
 }

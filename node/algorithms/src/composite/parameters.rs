@@ -12,6 +12,7 @@ use crate::channels::ials::IalsGlobal;
 use crate::channels::imported::channel::{ImportedChannel, ImportedParameters};
 use crate::channels::nearby::NearbyChannel;
 use crate::channels::popular::PopularChannel;
+use crate::channels::repeats::RepeatsChannel;
 use crate::channels::sequence::{SequenceChannel, SequenceModel};
 use crate::channels::vectors::retriever::ColdStartVectors;
 use crate::channels::vectors::{VectorChannel, VectorParameters};
@@ -19,6 +20,7 @@ use crate::channels::{CatalogStatistics, Channel, SearchLimits};
 use crate::part::{ChannelSections, GlobalPart, PartFormatError, algorithm_code, decode_exact};
 use crate::ranker::{ModelFeatures, ModelRanker, StoredRanker};
 use bytes::Bytes;
+use docent_model::ended_searches::EndedKind;
 use docent_model::priors::ContextPrior;
 use docent_model::ratings::RatingModel;
 use docent_model::term_priors::TermPriors;
@@ -30,6 +32,7 @@ use docent_types::context::ContextFeature;
 use docent_types::item::Item;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The name of the section with the [`StoredRatings`], which belongs to no channel. It needs format 35.
@@ -156,6 +159,15 @@ impl CompositeGlobal {
         Ok(terms)
     }
 
+    /// Returns the kinds in the section of the repeats channel, by the numbers of their terms.
+    fn ended_kinds(&self) -> Result<BTreeMap<u32, EndedKind>, PartFormatError> {
+        let is_valid = |kinds: &Vec<EndedKind>| kinds.iter().all(EndedKind::is_valid);
+        let kinds = self.optional_section(RepeatsChannel.name(), is_valid)?.unwrap_or_default();
+        let vocabulary = &self.statistics.vocabulary;
+        let known = kinds.into_iter().filter(|kind| vocabulary.contains(kind.term));
+        Ok(known.map(|kind| (vocabulary.term_number(kind.term), kind)).collect())
+    }
+
     fn vector_parameters(&self) -> Result<VectorParameters, PartFormatError> {
         VectorChannel::load_parameters(self.channels.require(VectorChannel.name())?)
     }
@@ -205,6 +217,8 @@ pub struct ModelParameters {
     pub(super) ratings: Option<RatingModel>,
     /// `None` for a model that uses only ids.
     pub(super) term_priors: Option<TermPriors>,
+    /// The kinds of items for which a purchase ends the search, by the numbers of their terms.
+    pub(super) ended_kinds: BTreeMap<u32, EndedKind>,
     /// `None` for a blend with softmax, whose ranker scores similar items.
     pub(super) similarity: Option<SimilarityScorer>,
 }
@@ -237,6 +251,7 @@ impl ModelParameters {
             sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,
             imported: global.channels.non_empty(ImportedChannel.name()).map(ImportedParameters::decode).transpose()?,
             term_priors: global.optional_section(PopularChannel.name(), TermPriors::is_valid)?,
+            ended_kinds: global.ended_kinds()?,
             similarity: global.similarity_scorer()?,
             statistics: Arc::new(global.statistics),
             search_limits: global.search_limits,

@@ -255,7 +255,7 @@ mod tests {
             history_len in 0u32..20,
             positives in 0u32..5,
             attribute_match in 0f32..3.0,
-            shared_term_match in 0f32..1.0,
+            [shared_term_match, ended_search] in [0f32..1.0, 0f32..1.0],
             predicted_rating in -1f32..1.0,
             distance_km in prop::option::of(0f32..30.0),
         ) {
@@ -265,7 +265,7 @@ mod tests {
             let query =
                 QueryEvidence { history_len, is_visit_start, has_trained_item, has_imported_vector, ends_with_purchase };
             let evidence =
-                ItemEvidence { positives, is_new, attribute_match, shared_term_match, distance_km, predicted_rating };
+                ItemEvidence { positives, is_new, attribute_match, shared_term_match, ended_search, distance_km, predicted_rating };
             let ranker = ranker(0.3);
             let scorer = RequestScorer::new(&ranker, kind, query);
 

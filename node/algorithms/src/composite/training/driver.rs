@@ -6,9 +6,11 @@
 //!
 //! Without likes the trained channels are empty, the ranker keeps its default weights, and content decides alone.
 
+use super::buyer_sample::OrderFindings;
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use super::statistics::VOCABULARY_ITEMS_METRIC;
 use crate::channels::Channel;
+use crate::channels::repeats::RepeatsChannel;
 use crate::channels::sequence::{SequenceBudget, SequenceChannel};
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
@@ -24,7 +26,9 @@ use docent_train::driver::{
 use docent_train::message::{AlgorithmMessage, SessionKey};
 use docent_train::plan::TrainingPhase;
 use docent_train::{JobResult, TrainError, TrainRequest, wire};
+use docent_types::ancillary::SAMPLED_ORDERS_METRIC;
 use docent_types::quality::STANDALONE_SUFFIX;
+use docent_types::quality::scoring::ENDED_SEARCH_KINDS;
 use docent_types::quality::sequence::{self, SequenceStatus};
 
 /// The cutoff of the NDCG that is reported for each channel alone.
@@ -89,7 +93,15 @@ pub(in crate::composite) async fn run_job(
 
     let trained = match evaluated {
         Some(trained) if !should_retrain => trained,
-        _ => train_channels(preset, job, channel_count, evaluated_sequence, &mut saved).await?,
+        _ => {
+            let mut refitted = train_channels(preset, job, channel_count, evaluated_sequence, &mut saved).await?;
+            // In a small shop, nearly all visits that follow a purchase were held out until now.
+            if job.evaluation_results.metrics.contains_key(SAMPLED_ORDERS_METRIC) {
+                let findings = read_orders(job, refitted.last.input.key).await?;
+                set_ended_kinds(job, &mut refitted, &findings);
+            }
+            refitted
+        }
     };
     job.report_progress(TrainingPhase::Publish, trained.last.trainer.epochs(), None);
     let ranker = decode_exact(&job.evaluation_results.learned_parameters)?;
@@ -113,7 +125,8 @@ async fn finish_incremental_job(job: &mut JobContext<'_>, channels: TrainedChann
     let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::UpdateGlobalPart { sections }).await?;
     job.evaluation_results.metrics.extend(metrics);
 
-    find_ancillary_items(job, key).await?;
+    let findings = read_orders(job, key).await?;
+    job.evaluation_results.metrics.extend(findings.metrics);
     if trained.input.counts.held_out > 0 && trained.input.counts.items > 0 {
         let load = CompositeRequest::LoadVersion { item_counts: trained.input.item_counts.clone(), keeps_parts: true };
         job.exchange(&assignment.nodes(), &load.to_request(key)).await?;
@@ -124,12 +137,22 @@ async fn finish_incremental_job(job: &mut JobContext<'_>, channels: TrainedChann
     publish(job, trained).await
 }
 
-/// Looks for ancillary items, so that the evaluation leaves them out as serving will.
-async fn find_ancillary_items(job: &mut JobContext<'_>, key: SessionKey) -> Result<(), TrainError> {
+/// Looks for ancillary items, so that the evaluation leaves them out as serving will, and for the purchases that
+/// end a search.
+async fn read_orders(job: &mut JobContext<'_>, key: SessionKey) -> Result<OrderFindings, TrainError> {
     job.exchange(&job.plan.assignment.user_nodes(), &CompositeRequest::SampleOrders.to_request(key)).await?;
-    let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::FindAncillaryItems).await?;
-    job.evaluation_results.metrics.extend(metrics);
-    Ok(())
+    call_chief(job, key, CompositeRequest::FindAncillaryItems).await
+}
+
+/// Stores the kinds whose search ends with a purchase in the section of the repeats channel, and reports their number.
+fn set_ended_kinds(job: &mut JobContext<'_>, channels: &mut TrainedChannels, findings: &OrderFindings) {
+    let metrics = &mut job.evaluation_results.metrics;
+    if findings.ended_kinds.is_empty() {
+        metrics.remove(ENDED_SEARCH_KINDS);
+    } else {
+        metrics.insert(ENDED_SEARCH_KINDS.to_owned(), findings.ended_kinds.len() as f64);
+        channels.sections.insert(RepeatsChannel.name(), wire::encode(&findings.ended_kinds).into());
+    }
 }
 
 /// Fetches the global part from the chief worker, and has the owners store their parts.
@@ -293,8 +316,11 @@ async fn fit_and_evaluate(
     let user_nodes = job.plan.assignment.user_nodes();
     // The following steps take long, so their start is reported as well as their end.
     job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
+    let findings = read_orders(job, key).await?;
+    set_ended_kinds(job, channels, &findings);
+    job.evaluation_results.metrics.extend(findings.metrics);
+    let trained = &channels.last;
     build_global_part(job, channels, None).await?;
-    find_ancillary_items(job, key).await?;
     job.report_step_share(TrainingPhase::FitRanker, 0.1, None);
     let load = CompositeRequest::LoadVersion { item_counts: item_counts.clone(), keeps_parts: !will_retrain };
     job.exchange(&job.plan.assignment.nodes().into_iter().collect::<Vec<_>>(), &load.to_request(key)).await?;

@@ -20,9 +20,11 @@
 //! | `example_export` | keeping them with their users and items, for an export |
 //! | `dated_examples` | the candidates on which freshness is fitted |
 //! | `ancillary_items` | finding postage, bags and fees in a sample of orders |
+//! | `buyer_sample` | the visits that show which purchases end a search |
 //! | `evaluation` | ranking for the offline evaluation |
 
 mod ancillary_items;
+mod buyer_sample;
 mod catalog_sample;
 mod dated_examples;
 mod driver;

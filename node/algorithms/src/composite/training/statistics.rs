@@ -10,7 +10,9 @@ use crate::channels::{CatalogStatistics, SearchLimits};
 use crate::part::{ItemActivity, ItemContent, PartItem, VectorPart};
 use crate::ranker::learned::LearnedRankerOptions;
 use crate::windows::FeatureWindows;
-use docent_model::content::{SampledItem, TermCounts, TermFrequencies, UntrainedItems, Vocabulary, popularity_factor};
+use docent_model::content::{
+    FRAGMENT_BIT, SampledItem, TermCounts, TermFrequencies, UntrainedItems, Vocabulary, popularity_factor,
+};
 use docent_model::embedding::PcaProjection;
 use docent_model::priors::{ContextLikeCounter, ContextLikeCounts};
 use docent_model::term_priors::{LikedTerms, TermPriors};
@@ -117,6 +119,14 @@ impl ItemSummary {
         let free_sample_size = SAMPLE_ITEMS_PER_VIRTUAL_WORKER - sample.len();
         let untrained = UntrainedSummary::read(input, virtual_worker, &ids, free_sample_size, types)?;
         Ok(ItemSummary { term_counts, sample, positives, last_day, untrained })
+    }
+
+    /// Iterates over the fingerprints of the sampled trained items, each with the hashes of its words and labels.
+    pub(super) fn sampled_terms(&self) -> impl Iterator<Item = (u64, Vec<u64>)> {
+        self.positives.iter().zip(&self.sample).map(|((fingerprint, _), item)| {
+            let terms = item.content.terms.iter().map(|(term, _)| *term);
+            (*fingerprint, terms.filter(|term| term & FRAGMENT_BIT == 0).collect())
+        })
     }
 
     /// Returns the number of untrained items that a replay has no room for.

@@ -1,4 +1,4 @@
-//! The phases that sample orders and report the ancillary items in them.
+//! The phases that sample orders and report the ancillary items in them, and the purchases that end a search.
 //!
 //! Users are ordered by a hash of their ids, so the first of each virtual worker are a uniform sample that does not
 //! depend on the nodes.
@@ -7,8 +7,11 @@ use super::CompositeWorker;
 use crate::channels::EventTypeTable;
 use crate::channels::orders::group_into_orders;
 use crate::composite::training::ancillary_items::{SampledCustomer, find_ancillary_items, find_passed_pages};
-use crate::composite::training::message::{CompositeBlob, StatisticsReport, chief_worker};
+use crate::composite::training::buyer_sample::{BuyerSample, OrderFindings};
+use crate::composite::training::message::{CompositeBlob, chief_worker};
+use crate::composite::training::statistics::ItemSummary;
 use crate::composite::training::timeline::TimelineView;
+use docent_model::ended_searches::{BuyerVisits, EndedKind, find_ended_kinds};
 use docent_placement::hash::fingerprint;
 use docent_train::message::AlgorithmMessage;
 use docent_train::timeline::TimelineEvent;
@@ -40,6 +43,7 @@ struct OrderSample {
     line_count: usize,
     /// The number of users whose visits were read.
     visitor_count: usize,
+    browsing: BuyerSample,
 }
 
 impl OrderSample {
@@ -68,6 +72,7 @@ impl OrderSample {
             }
             return;
         };
+        self.browsing.add_user(user, event_types);
         let context = user.encoded_context(newest.details, None);
         let groups = user.attributes().iter().chain(&context.features).take(MAX_GROUPS_PER_CUSTOMER).copied().collect();
         let mut customer = SampledCustomer { groups, visits, ..SampledCustomer::default() };
@@ -154,20 +159,23 @@ impl CompositeWorker {
         self.session.compute(work).await
     }
 
-    /// Pulls the samples of all user workers, and responds with the metrics that name the ancillary items and
-    /// count the recent likes.
+    /// Pulls the samples of all user workers, and responds with [`OrderFindings`], whose metrics name the ancillary
+    /// items and count the recent likes.
     pub(super) async fn report_ancillary_items(&self) -> Result<TrainResponse, TrainError> {
         let input = self.session.item_input()?;
         let schema = input.schema();
-        let mut report = StatisticsReport::default();
+        let mut report = OrderFindings::default();
         let mut ids = Vec::new();
         if self.options.is_some() {
-            let samples = self.gather(&self.session.request.assignment.users, CompositeBlob::OrderSample).await?;
+            let mut samples: Vec<OrderSample> =
+                self.gather(&self.session.request.assignment.users, CompositeBlob::OrderSample).await?;
             let anonymity_threshold = schema.anonymity_threshold;
-            (ids, report.0) = self.session.compute(move || find_in_samples(samples, anonymity_threshold)).await?;
+            let buyers = samples.iter_mut().flat_map(|sample| sample.browsing.buyers.drain(..)).collect();
+            report.ended_kinds = self.find_ended_kinds(buyers, anonymity_threshold).await?;
+            (ids, report.metrics) = self.session.compute(move || find_in_samples(samples, anonymity_threshold)).await?;
         }
 
-        report.0.extend(self.pull_recent_likes().await?.metrics(&schema));
+        report.metrics.extend(self.pull_recent_likes().await?.metrics(&schema));
         // The schema overrides the job in either direction.
         for (name, _) in schema.ancillary_items.iter().filter(|(_, is_ancillary)| !**is_ancillary) {
             let product = product_id_for_value(name);
@@ -178,6 +186,20 @@ impl CompositeWorker {
         }
         self.serve(CompositeBlob::AncillaryItems, wire::encode(&ids));
         Ok(TrainResponse::Algorithm(report.to_encoded()))
+    }
+
+    /// An incremental job finds none, and keeps those of its parent.
+    async fn find_ended_kinds(&self, buyers: Vec<BuyerVisits>, min_users: u32) -> Result<Vec<EndedKind>, TrainError> {
+        let request = &self.session.request;
+        if buyers.is_empty() || request.is_incremental() {
+            return Ok(Vec::new());
+        }
+        let summaries: Vec<ItemSummary> = self.gather(&request.assignment.items, CompositeBlob::ItemSummary).await?;
+        let work = move || {
+            let item_terms = summaries.iter().flat_map(ItemSummary::sampled_terms).collect();
+            find_ended_kinds(&buyers, &item_terms, min_users)
+        };
+        self.session.compute(work).await
     }
 
     pub(super) async fn pull_ancillary_items(&self) -> Result<BTreeSet<Arc<str>>, TrainError> {

@@ -1,6 +1,7 @@
 //! Tests the lists of a content site on a cluster: rows from a reader's history, the latest items, texts and values.
 
 use crate::browsers::{BrowserTestCluster, now_ms};
+use crate::experiment_results::with;
 use crate::support::{eventually, must, start_cluster};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::corpus::seeded_random;
@@ -93,6 +94,7 @@ fn the_lists_of_a_content_site_are_right_and_obey_consent_blocks_take_downs_and_
     check_latest(client);
     check_text(client);
     check_values(client);
+    check_reasons(client);
     check_scenarios(client);
     check_restrictions(client);
 }
@@ -177,6 +179,19 @@ fn check_values(client: &NodeClient) {
     assert!(values_of(&recommend(client, &for_item))[0].starts_with("space desk"));
 }
 
+fn check_reasons(client: &NodeClient) {
+    let expected = [
+        (json!({ "list": "continue" }), "Seen before"),
+        (json!({ "list": "because_you_viewed" }), "About telescope, part 1"),
+        (json!({ "list": "latest" }), "New"),
+        (json!({ "text": "tulips" }), "Matches your words"),
+    ];
+    for (request, text) in expected {
+        let response = recommend(client, &with(with(request, "user_id", "ada"), "explain", true));
+        assert!(response["items"][0]["main_reason"]["text"].as_str().unwrap().ends_with(text), "{response}");
+    }
+}
+
 fn check_scenarios(client: &NodeClient) {
     must(client.put("/v1/scenarios/resume", &json!({ "list": "continue", "fallback": "latest", "n": 1 })));
     let resume = |user: &str| item_ids(&recommend(client, &json!({ "scenario": "resume", "user_id": user })));
@@ -198,9 +213,8 @@ fn check_restrictions(client: &NodeClient) {
         json!({ "text": "telescope rocket" }),
         json!({ "values": { "by": "category", "items_per_value": 10 } }),
     ];
-    for mut request in requests {
-        request["user_id"] = json!("ada");
-        request["n"] = json!(50);
+    for request in requests {
+        let request = with(with(request, "user_id", "ada"), "n", 50);
         let response = recommend(client, &request);
         assert!(!item_ids(&response).is_empty(), "{response}");
         for hidden in ["science-1", "science-0", "space-2"] {

@@ -324,6 +324,8 @@ pub enum ItemSource {
     Trial,
     /// The item matches the request's text, or is ranked by its entry of `candidate_scores` alone.
     Search,
+    /// The item is ranked by the time of its publication.
+    Latest,
 }
 
 /// The contribution of one history item to a recommendation.

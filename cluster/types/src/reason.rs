@@ -67,4 +67,5 @@ reason_kinds! {
     Pinned: "pinned", "Featured";
     Discovery: "discovery", "Something to discover";
     Unspecific: "none", "No specific reason";
+    Text: "text", "Matches your words";
 }

@@ -329,6 +329,7 @@ fn explain_recommended_item(query: &PreparedQuery, scored: RecommendedItem, posi
         ItemSource::Model if query.personal_search.is_some() => "by its search score and the model's score",
         ItemSource::Popular if query.personal_search.is_some() => "by its search score and its popularity",
         ItemSource::Popular => "by its popularity",
+        ItemSource::Latest => "by the time of its publication",
         ItemSource::History => "by the user's own events on it",
         ItemSource::Model | ItemSource::Similar | ItemSource::BoughtTogether => "by the model's score",
     };

@@ -37,6 +37,8 @@ pub const PLANS: &[ScoringPlan] = &[
     SIMILAR,
     POPULAR,
     BUY_AGAIN,
+    RECENT,
+    TEXT,
     PERSONAL_SEARCH,
 ];
 
@@ -93,7 +95,7 @@ pub const BOUGHT_TOGETHER: ScoringPlan = ScoringPlan {
 };
 
 pub const SIMILAR: ScoringPlan = ScoringPlan {
-    lists: "similar items",
+    lists: "similar items, and because you viewed",
     base_score: "the model's similarity",
     model_terms: &[],
     live_terms: COMMON_LIVE_TERMS,
@@ -109,6 +111,20 @@ pub const POPULAR: ScoringPlan = ScoringPlan {
 pub const BUY_AGAIN: ScoringPlan = ScoringPlan {
     lists: "buy again",
     base_score: "the model's score with its terms if it ranks repeats, or else the number and recency of purchases",
+    model_terms: &[],
+    live_terms: COMMON_LIVE_TERMS,
+};
+
+pub const RECENT: ScoringPlan = ScoringPlan {
+    lists: "recently viewed, continue and latest",
+    base_score: "the order of the user's events, or of the items' publication",
+    model_terms: &[],
+    live_terms: COMMON_LIVE_TERMS,
+};
+
+pub const TEXT: ScoringPlan = ScoringPlan {
+    lists: "items for a text",
+    base_score: "the similarity of their content, times a factor from 1 to 2 by the user's taste",
     model_terms: &[],
     live_terms: COMMON_LIVE_TERMS,
 };

@@ -23,7 +23,7 @@ pub use shard::ItemShardHandle;
 use crate::availability::AvailabilityTracker;
 use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator};
 use crate::index::ModelIndex;
-use crate::popularity::{ItemStatus, PopularityIndex};
+use crate::popularity::{ItemStatus, PopularityIndex, ShortMemory};
 use crate::received_counts::ReceivedCounts;
 use crate::search_cache::SearchCache;
 use crate::slot_set::{SlotSet, virtual_worker};
@@ -280,6 +280,14 @@ impl ItemTable {
     pub fn set_cache_limits(&self, search_bytes: u64, filter_bytes: u64) {
         self.search_cache.set_max_bytes(search_bytes);
         self.filter_evaluator.set_max_cache_bytes(filter_bytes);
+    }
+
+    /// Sets how much more the latest likes count for popularity, as the job of the live version has chosen it.
+    pub fn set_short_memory(&self, memory: Option<ShortMemory>) {
+        let has_changed = self.popularity.write().set_short_memory(memory);
+        if has_changed {
+            self.search_cache.invalidate();
+        }
     }
 
     /// Sets the number of users below which an item's likes and dislikes count neither towards its popularity nor as

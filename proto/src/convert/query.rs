@@ -268,6 +268,7 @@ fn source_name(source: ItemSource) -> &'static str {
         ItemSource::Explored => "explored",
         ItemSource::Trial => "trial",
         ItemSource::Search => "search",
+        ItemSource::Latest => "latest",
     }
 }
 

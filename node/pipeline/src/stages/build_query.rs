@@ -245,7 +245,7 @@ pub(crate) async fn build_query(
         }
         QuerySubject::Latest { category } => {
             subject_filter = category.as_deref().map(ItemFilter::from_category).unwrap_or_default();
-            (Some(RetrievalSource::Latest { now_ms: context.now_ms }), ItemSource::Popular)
+            (Some(RetrievalSource::Latest { now_ms: context.now_ms }), ItemSource::Latest)
         }
         QuerySubject::BoughtTogether(cart) => {
             excluded.add(backend, cart.iter().cloned())?;

@@ -203,9 +203,11 @@ async fn read_list_evidence<'a>(
         wanted_ids.extend(row.estimates.iter().map(|(item_id, _)| item_id.clone()));
         wanted_ids.extend(row.measured.effects.iter().map(|effect| effect.item_id.clone()));
     }
-    if let QuerySubject::Similar(item_id) = subject {
-        wanted_ids.insert(item_id.clone());
-    }
+    let similar_to = match subject {
+        QuerySubject::Similar(item_id) => Some(item_id.clone()),
+        _ => query.source_item.as_ref().map(|source| source.item_id.clone()),
+    };
+    wanted_ids.extend(similar_to.clone());
     let mut sample = reads::CatalogSample::default();
     if !rows.is_empty() || !wanted_ids.is_empty() {
         sample = reads::catalog_sample(context).await;
@@ -234,6 +236,7 @@ async fn read_list_evidence<'a>(
     let label_counts = LabelCounts::new(sampled_items, &context.schema().attributes.items);
     ListEvidence {
         subject,
+        similar_to,
         now_ms: context.now_ms,
         max_named: context.backend.reasons_per_item() as usize,
         evidence: context.similarity_evidence(query.user.model_version),

@@ -5,7 +5,7 @@ use super::{ItemShardHandle, ItemTable};
 use crate::algorithm::{PartBytes, ShardItems};
 use crate::index::ModelIndex;
 use crate::models::LoadedModel;
-use crate::popularity::{ItemStatus, ShortMemory};
+use crate::popularity::ItemStatus;
 use crate::search_cache::CachingSearcher;
 use crate::slot_set::SlotSet;
 use docent_shard::StateView;
@@ -86,14 +86,6 @@ impl ItemTable {
     /// Drops the index of every version for which `should_keep` returns false.
     pub fn retain_versions(&self, should_keep: impl Fn(u64) -> bool) {
         self.indexes.write().retain(|version, _| should_keep(*version));
-    }
-
-    /// Sets how much more the latest likes count for popularity, as the job of the live version has chosen it.
-    pub fn set_short_memory(&self, memory: Option<ShortMemory>) {
-        let has_changed = self.popularity.write().set_short_memory(memory);
-        if has_changed {
-            self.search_cache.invalidate();
-        }
     }
 
     /// Returns the indexes that must follow the changes in `slots`, which include those that are still loading.

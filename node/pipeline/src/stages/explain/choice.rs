@@ -64,6 +64,8 @@ impl RowEvidence {
 /// What is known about all rows of a list.
 pub(super) struct ListEvidence<'a> {
     pub(super) subject: &'a QuerySubject,
+    /// For a list of similar items: the item that it is about.
+    pub(super) similar_to: Option<ItemId>,
     pub(super) now_ms: i64,
     pub(super) max_named: usize,
     pub(super) evidence: SimilarityEvidence,
@@ -78,7 +80,7 @@ impl ListEvidence<'_> {
     /// Returns the items that raised a row, strongest first.
     pub(super) fn named_items(&self, item: &RecommendedItem, row: &RowEvidence) -> Vec<RecommendationReason> {
         let contributions = match (item.source, self.subject) {
-            (ItemSource::Similar, QuerySubject::Similar(viewed_id)) => vec![(viewed_id.clone(), item.score)],
+            (ItemSource::Similar, _) => self.similar_to.iter().map(|item_id| (item_id.clone(), item.score)).collect(),
             // The strengths do not tell which of a cart's items only one customer has bought with this one.
             (ItemSource::BoughtTogether, QuerySubject::BoughtTogether(cart))
                 if cart.len() > 1 && self.evidence == SimilarityEvidence::SharedPairsAndContent =>
@@ -141,7 +143,8 @@ impl ListEvidence<'_> {
             ItemSource::Pinned => MainReason::new(ReasonKind::Pinned),
             ItemSource::Trial | ItemSource::Explored => MainReason::new(ReasonKind::Discovery),
             ItemSource::Popular if is_trending_list && !row.is_backfilled => MainReason::new(ReasonKind::Trending),
-            ItemSource::Popular | ItemSource::Search => self.general_reason(item),
+            ItemSource::Search if matches!(self.subject, QuerySubject::Text(_)) => MainReason::new(ReasonKind::Text),
+            ItemSource::Popular | ItemSource::Search | ItemSource::Latest => self.general_reason(item),
             ItemSource::BoughtTogether => bought_with(item),
             ItemSource::Similar => self
                 .shared_label_reason(item)
@@ -154,7 +157,7 @@ impl ListEvidence<'_> {
         if row.measured.is_purchased || matches!(self.subject, QuerySubject::BuyAgain(_, None)) {
             return MainReason::new(ReasonKind::BoughtBefore);
         }
-        if row.measured.is_liked || matches!(self.subject, QuerySubject::BuyAgain(..)) {
+        if row.measured.is_liked || matches!(self.subject, QuerySubject::BuyAgain(..) | QuerySubject::History(_)) {
             return MainReason::new(ReasonKind::SeenBefore);
         }
         let from_features = self.strongest_feature_reason(row);
@@ -289,6 +292,7 @@ mod tests {
         let types = AttributeTypes::new();
         let list = ListEvidence {
             subject: &QuerySubject::Basket(Vec::new(), None),
+            similar_to: None,
             now_ms: 0,
             max_named: 3,
             evidence,

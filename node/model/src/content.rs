@@ -46,6 +46,8 @@ const MAX_UNKNOWN_ITEM_TERMS: usize = 64;
 const MAX_UNKNOWN_NORM_RATIO: f32 = 1.25;
 /// Embeddings keep this share of their weight, so that they still decide where items have only a broad category.
 const MIN_EMBEDDING_FACTOR: f32 = 0.25;
+/// A lower bound on the logarithm of how many items there are for each one with a term, where it is a divisor.
+const MIN_RARITY: f64 = 0.1;
 
 /// Returns true if the term with this number is not in the vocabulary.
 pub fn is_unknown_term(term: u32) -> bool {
@@ -344,6 +346,35 @@ impl Vocabulary {
         counts
     }
 
+    /// Takes back the share `strength`, from 0 to 1, of the extra weight that rare terms have beside other channels.
+    /// `item_counts` are the [`Self::item_counts`]. Only `profile` changes, so it makes up for the items' side too. The
+    /// axes of embeddings keep their weights, and the profile's own item keeps its score.
+    pub fn reduce_weight_of_rarity(&self, profile: &mut SparseVector, item_counts: &[u32], strength: f32) {
+        let exponent = idf_exponent(!self.centroids.is_empty());
+        let correction = 2.0 * (exponent - idf_exponent(false)) * f64::from(strength);
+        let Some(extension) = self.extension.filter(|_| correction > 0.0) else { return };
+        let unknown_rarity = power(f64::from(extension.unknown_idf), 1.0 / exponent);
+        let log_item_count = 1.5 * unknown_rarity;
+
+        let mut factors = Vec::with_capacity(profile.len());
+        let mut old_score = 0.0;
+        let mut new_score = 0.0;
+        for (index, (term, weight)) in profile.iter().enumerate() {
+            let rarity = match item_counts.get(*term as usize) {
+                Some(0) => continue,
+                Some(count) => (log_item_count - ln(f64::from(*count))).max(MIN_RARITY),
+                None => unknown_rarity,
+            };
+            let factor = power(rarity, correction).recip() as f32;
+            old_score += weight * weight;
+            new_score += weight * weight * factor;
+            factors.push((index, factor));
+        }
+        for (index, factor) in factors {
+            profile[index].1 *= factor * old_score / new_score;
+        }
+    }
+
     /// Returns a term's number and inverse document frequency.
     fn look_up(&self, hash: u64) -> Option<(u32, f32)> {
         let bucket = &self.terms[self.buckets.positions(&self.terms, hash)];
@@ -562,6 +593,20 @@ mod tests {
             }
         }
         assert_eq!(champions_of_common_terms, Vec::from_iter(34..40));
+    }
+
+    #[test]
+    fn a_reweighted_profile_matches_as_it_would_in_a_catalog_without_likes() {
+        let terms: Vec<TermFrequencies> = (0..40).map(|item| vec![(item % 4, 1.0), (10 + item / 2, 1.0)]).collect();
+        let trained = fit(&terms, u32::MAX);
+        let item = trained.vector(&terms[0]);
+        let mut profile = item.clone();
+        trained.reduce_weight_of_rarity(&mut profile, &trained.item_counts(0), 1.0);
+
+        let [by_common_term, by_rare_term] = [4, 1].map(|other| similarity(&profile, &trained.vector(&terms[other])));
+        let usual_ratio = power(ln(41.0 / 10.0) / ln(41.0 / 2.0), 2.0) as f32;
+        assert!((by_common_term / by_rare_term - usual_ratio).abs() < 1e-3, "{by_common_term} {by_rare_term}");
+        assert!((similarity(&profile, &item) - similarity(&item, &item)).abs() < 1e-5);
     }
 
     #[test]

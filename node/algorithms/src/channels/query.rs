@@ -29,6 +29,12 @@ pub struct CompositeQuery {
     pub(crate) similarity_evidence: Option<SimilarityEvidence>,
     /// The number of training positives of the item to which the response should be similar.
     pub(crate) viewed_positives: u32,
+    /// The date of that item, if it has one. A job's queries lack it.
+    #[serde(skip)]
+    pub(crate) viewed_available_from_ms: Option<i64>,
+    /// True if similar items should be near that item. A job's queries lack it.
+    #[serde(skip)]
+    pub(crate) seeks_nearby_alternatives: bool,
     /// True if the response may have only items that were in an order with those of the history.
     pub(crate) is_bought_together: bool,
     /// True if the response must not show what a single user did. Jobs have no such queries.

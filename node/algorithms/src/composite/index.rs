@@ -497,7 +497,7 @@ impl IndexSearch<'_> {
     /// leaves similar items to its ranker.
     fn similarity_scores(&self, numbers: &[u32]) -> Option<Vec<SimilarityScore>> {
         if self.query.similarity_evidence? != SimilarityEvidence::All {
-            return Some(numbers.iter().map(|number| anonymous_similarity(&self.channel_scores(*number))).collect());
+            return Some(numbers.iter().map(|number| self.anonymous_similarity(*number)).collect());
         }
         let scorer = self.index.model.similarity.as_ref()?;
         let mut scores = Vec::with_capacity(numbers.len());
@@ -506,6 +506,17 @@ impl IndexSearch<'_> {
             scores.push(scorer.score(self.query, self.items.entry(number), &channel_scores));
         }
         Some(scores)
+    }
+
+    /// Scores a similar item under an anonymity threshold, or by content alone. The ranker is not used, because it also
+    /// reads the item's vector and its number of likes, which a single user can change.
+    fn anonymous_similarity(&self, number: u32) -> SimilarityScore {
+        let scores = self.channel_scores(number);
+        let mut pairs = complement_discount(&scores) * features::log_scale(scores.graph, features::graph::UNIT);
+        if let Some(scorer) = &self.index.model.similarity {
+            pairs *= scorer.share_beyond_chance(self.query, self.items.entry(number));
+        }
+        SimilarityScore::from_log_odds(pairs, features::log_scale(scores.content, COSINE_UNIT))
     }
 
     /// Describes the item with this number as a similar item, unless the model leaves those to its ranker.
@@ -557,13 +568,6 @@ impl IndexSearch<'_> {
 /// Orders (id, score) pairs by descending score, and then by id.
 fn best_first(a: &(&Arc<str>, f32), b: &(&Arc<str>, f32)) -> Ordering {
     b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0))
-}
-
-/// Scores a similar item under an anonymity threshold, or by content alone. The ranker is not used, because it also
-/// reads the item's vector and its number of likes, which a single user can change.
-fn anonymous_similarity(scores: &ChannelScores) -> SimilarityScore {
-    let pairs = complement_discount(scores) * features::log_scale(scores.graph, features::graph::UNIT);
-    SimilarityScore::from_log_odds(pairs, features::log_scale(scores.content, COSINE_UNIT))
 }
 
 /// Adds the candidates of `lists` to `numbers`, which stays sorted and free of duplicates.
@@ -621,9 +625,11 @@ impl Retriever for CompositeIndex {
     }
 
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery> {
-        let (number, payload) = self.lock().look_up(&[id]).pop()??;
-        let positives = self.state.read().items.entry(number).positives;
-        CompositeQuery::for_similar_items(&self.model, id, payload, positives, evidence).ok()?.encode()
+        let locked = self.lock();
+        let (number, payload) = locked.look_up(&[id]).pop()??;
+        let viewed = locked.items().entry(number);
+        let query = CompositeQuery::for_similar_items(&self.model, id, payload, viewed.positives, evidence).ok()?;
+        CompositeQuery { viewed_available_from_ms: viewed.available_from_ms(), ..query }.encode()
     }
 
     fn text_query(&self, text: &str) -> Option<EncodedQuery> {

@@ -301,10 +301,15 @@ impl CompositeQuery {
                 similarity_evidence: Some(SimilarityEvidence::All),
                 is_public,
                 viewed_positives,
+                seeks_nearby_alternatives: model
+                    .similarity
+                    .as_ref()
+                    .is_some_and(|scorer| scorer.travel_range.is_some()),
                 sequence_vector: Vec::new(),
                 imported: None,
                 ..query
-            });
+            }
+            .with_similarity_profiles(model));
         }
         let uses_orders = evidence.includes_pairs() && model.similarity.is_some();
         Ok(CompositeQuery {
@@ -314,19 +319,28 @@ impl CompositeQuery {
             last_visit: if uses_orders { query.last_visit } else { Vec::new() },
             profile: query.profile,
             ..CompositeQuery::default()
-        })
+        }
+        .with_similarity_profiles(model))
+    }
+
+    fn with_similarity_profiles(mut self, model: &ModelParameters) -> CompositeQuery {
+        if let Some(scorer) = &model.similarity {
+            scorer.reweight_profiles(&mut self, &model.statistics);
+        }
+        self
     }
 
     /// Builds the query for the items whose content is like a text, or returns `None` if that has no usable word.
     pub(super) fn for_text(model: &ModelParameters, text: &str) -> Option<CompositeQuery> {
         let [words, labels] = model.statistics.text_vectors(text);
         let profile = content_profile(&[(&words, 1.0), (&labels, NAMED_LABELS_WEIGHT)], MAX_PROFILE_TERMS);
-        (!profile.is_empty()).then(|| CompositeQuery {
+        let query = CompositeQuery {
             history_len: 1,
             similarity_evidence: Some(SimilarityEvidence::ContentOnly),
             profile,
             ..CompositeQuery::default()
-        })
+        };
+        (!query.profile.is_empty()).then(|| query.with_similarity_profiles(model))
     }
 
     /// Returns true for a similar-items query under an anonymity threshold, or by content alone.

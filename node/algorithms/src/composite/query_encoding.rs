@@ -47,7 +47,9 @@ macro_rules! query_sections {
 
 // A new field goes at the end of its section. The first three sections are for the ranker and for several channels.
 query_sections! {
-    "request" => [similarity_evidence, is_bought_together, idle_hours, viewed_positives, is_public],
+    "request" => [
+        similarity_evidence, is_bought_together, idle_hours, viewed_positives, is_public, viewed_available_from_ms
+    ],
     "history" => [history_len, has_trained_item, history, recent, last_visit_len, last_like_ms],
     "windows" => [likes, window_values],
     "graph" => [history_weights],
@@ -55,7 +57,7 @@ query_sections! {
     "sequence" => [sequence_vector],
     "vectors" => [vector, recent_directions],
     "content" => [profile, recent_profile],
-    "nearby" => [location, history_locations],
+    "nearby" => [location, history_locations, seeks_nearby_alternatives],
     "priors" => [preferred_terms],
     "popular" => [attributes, context],
     "trending" => [counts_time_ms],

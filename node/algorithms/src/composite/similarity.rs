@@ -1,29 +1,38 @@
 //! Scores the alternatives to one item, by behavior and content together.
 //!
 //! The ranker predicts a user's next like, which is often a best seller or a complement, so it is not used. Behavior
-//! counts as far as both items have likes and are not bought in the same orders, and content decides the rest.
+//! counts as far as both items have likes, are not bought in the same orders and were not merely on offer together.
+//! Content decides the rest.
 //!
 //! A job fits the weights where it has enough visits. The defaults in this file were chosen on held-out users of
 //! ml-latest-small, and those for orders on online-retail.
 
 pub(super) mod fitted;
 pub(super) mod fitting;
+pub(super) mod time_on_offer;
 
 use crate::channels::content::field_terms;
 use crate::channels::{CatalogStatistics, ChannelScores, CompositeQuery, SHORT_TERM};
 use crate::items::{FieldTerm, ItemEntry};
 use crate::ranker::features::{log_scale, proximity};
 use docent_model::arithmetic::ln;
+use docent_scoring::terms::distance::TravelRange;
 use docent_types::DAY_MS;
+use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
 use docent_types::query::FeatureContribution;
 use fitted::{MAX_COMPARED_FIELDS, PairFeatures, SimilarityParameters, SimilarityWeights, compared_fields};
 use serde::{Deserialize, Serialize};
+use time_on_offer::ChanceDiscount;
 
 /// Precedes the name of a fitted parameter in a job's metrics, which carry it through checkpoints to the refit.
 pub(super) const WEIGHT_METRIC_PREFIX: &str = "similar.weight.";
 /// The name of the parameter that holds [`CatalogAtTraining::trial_pages`].
 pub(super) const TRIAL_PAGES: &str = "trial_pages";
+/// The name of the parameter that is 1 if a query by content alone weighs rare terms as a catalog without likes does.
+pub(super) const USUAL_IDF: &str = "usual_idf";
+/// The names of the parameters that hold the [`TravelRange`] of a version that applies it to similar items.
+const RANGE_PARAMETERS: [&str; 2] = ["range.radius_km", "range.log_odds"];
 /// The length of a typical list, and therefore the number of pages on which the average item is.
 pub(super) const LIST_LEN: usize = 10;
 
@@ -130,6 +139,16 @@ impl SimilarityScore {
     }
 }
 
+/// Returns the parameters with which a version keeps similar items within `range` of the viewed one.
+pub(super) fn range_parameters(range: TravelRange) -> SimilarityParameters {
+    RANGE_PARAMETERS.map(str::to_owned).into_iter().zip([range.radius_km, range.log_odds]).collect()
+}
+
+fn stored_range(parameters: &SimilarityParameters) -> Option<TravelRange> {
+    let [radius_km, log_odds] = RANGE_PARAMETERS.map(|name| parameters.get(name).copied());
+    Some(TravelRange { radius_km: radius_km?, log_odds: log_odds? }).filter(TravelRange::is_valid)
+}
+
 /// Scores similar items for one model version.
 #[derive(Debug, Default)]
 pub(super) struct SimilarityScorer {
@@ -144,6 +163,11 @@ pub(super) struct SimilarityScorer {
     trial_pages: Option<f32>,
     /// The number of items with each term of the vocabulary, or 0 for an axis of the embeddings.
     term_item_counts: Vec<u32>,
+    pub(super) chance: ChanceDiscount,
+    /// See [`USUAL_IDF`].
+    usual_idf: f32,
+    /// The distance within which users stay, if they do. Behavior shows it only for items with likes.
+    pub(super) travel_range: Option<TravelRange>,
 }
 
 impl SimilarityScorer {
@@ -160,6 +184,9 @@ impl SimilarityScorer {
             weights: SimilarityWeights::from_parameters(parameters),
             trial_pages: parameters.get(TRIAL_PAGES).copied(),
             term_item_counts: statistics.vocabulary.item_counts(statistics.projection.axis_count()),
+            chance: ChanceDiscount::from_parameters(parameters),
+            usual_idf: parameters.get(USUAL_IDF).copied().unwrap_or(0.0),
+            travel_range: stored_range(parameters),
         }
     }
 
@@ -174,6 +201,21 @@ impl SimilarityScorer {
         terms.into()
     }
 
+    /// Prepares a query's profiles for the part that content has in its score. The vocabulary stresses rare terms, which
+    /// tell apart the items that behavior finds. Where content decides, one rare word would outweigh a shared subject.
+    pub(super) fn reweight_profiles(&self, query: &mut CompositeQuery, statistics: &CatalogStatistics) {
+        let is_content_only = query.similarity_evidence == Some(SimilarityEvidence::ContentOnly);
+        let strength = if is_content_only { self.usual_idf } else { self.chance.share };
+        for profile in [&mut query.profile, &mut query.recent_profile] {
+            statistics.vocabulary.reduce_weight_of_rarity(profile, &self.term_item_counts, strength);
+        }
+    }
+
+    /// Returns the share of a pair's behavior that its time on offer does not explain, from 0 to 1.
+    pub(super) fn share_beyond_chance(&self, query: &CompositeQuery, candidate: &ItemEntry) -> f32 {
+        (1.0 - self.chance.share) * self.same_time_factor(query, candidate)
+    }
+
     /// Scores a candidate, given its channels' scores for a history that consists of the viewed item.
     pub(super) fn score(
         &self,
@@ -181,10 +223,36 @@ impl SimilarityScorer {
         candidate: &ItemEntry,
         scores: &ChannelScores,
     ) -> SimilarityScore {
-        match &self.weights {
+        let mut score = match &self.weights {
             Some(weights) => weights.score(&self.features(query, candidate, scores)),
-            None => self.default_score(query.viewed_positives, candidate, scores, self.is_trial(query, candidate)),
-        }
+            None => self.default_score(query, candidate, scores, self.is_trial(query, candidate, scores)),
+        };
+        score.content -= self.distance_penalty(scores) / LOGIT_SCALE;
+        score
+    }
+
+    /// Returns 0 for a candidate within the travel range of the viewed item, and up to 1 for one beyond it.
+    fn remoteness(&self, scores: &ChannelScores) -> f32 {
+        self.travel_range.zip(scores.km_to_history).map_or(0.0, |(range, km)| range.remoteness(km))
+    }
+
+    /// Returns the log odds that a remote candidate loses, apart from those that a fitted weight takes already.
+    fn distance_penalty(&self, scores: &ChannelScores) -> f32 {
+        let Some(range) = self.travel_range else { return 0.0 };
+        let [near, far] = range.typical_distances_km().map(proximity);
+        let fitted_log_odds = self.weights.as_ref().map_or(0.0, |weights| weights.proximity_weight() * (near - far));
+        (range.log_odds - fitted_log_odds).max(0.0) * self.remoteness(scores)
+    }
+
+    /// Returns how far behavior can show that a candidate is an alternative to the viewed item, from 0 to 1.
+    fn behavior_share(&self, query: &CompositeQuery, scores: &ChannelScores) -> f32 {
+        shrinkage_factor(query.viewed_positives, VIEWED_SHRINKAGE)
+            * complement_discount(scores)
+            * (1.0 - self.chance.share)
+    }
+
+    fn same_time_factor(&self, query: &CompositeQuery, candidate: &ItemEntry) -> f32 {
+        self.chance.pair_factor(query.viewed_available_from_ms, candidate.available_from_ms())
     }
 
     /// Computes what a fitted score reads, for serving and for the fit.
@@ -198,6 +266,7 @@ impl SimilarityScorer {
         let popularity_ratio = (likes + 1.0) / (query.viewed_positives as f32 + 1.0);
         // The vector of an item without likes is a guess, and that of an item with one is a single user's claim.
         let support = likes * likes / (likes * likes + 1.0);
+        let support = support * self.same_time_factor(query, candidate);
         let behavior = [
             support * scores.recent_cosines[SHORT_TERM],
             support * scores.cosine,
@@ -205,16 +274,14 @@ impl SimilarityScorer {
             support * scaled_transitions(scores, popularity_ratio),
             log_scale(likes, 1.0),
         ];
-        let behavior_share = shrinkage_factor(query.viewed_positives, VIEWED_SHRINKAGE)
-            * complement_discount(scores)
-            * self.best_seller_discount(candidate.positives);
+        let behavior_share = self.behavior_share(query, scores) * self.best_seller_discount(candidate.positives);
 
         let mut agreement_percent = [0; MAX_COMPARED_FIELDS];
         for labels in candidate.field_terms.chunk_by(|a, b| a.field == b.field) {
             let shared_count = labels.iter().filter(|label| has_term(query, label.term)).count();
             agreement_percent[usize::from(labels[0].field)] = (100 * shared_count / labels.len()) as u8;
         }
-        let is_trial = self.is_trial(query, candidate);
+        let is_trial = self.is_trial(query, candidate, scores);
         PairFeatures {
             fingerprint: candidate.fingerprint,
             positives: candidate.positives,
@@ -223,15 +290,15 @@ impl SimilarityScorer {
             content: scores.content.max(0.0),
             proximity: scores.km_to_history.map_or(0.0, proximity),
             agreement_percent,
-            default_score: self.default_score(query.viewed_positives, candidate, scores, is_trial).total(),
+            default_score: self.default_score(query, candidate, scores, is_trial).total(),
             is_trial,
         }
     }
 
     /// Returns true if a candidate is new and is tried on the viewed item's page. Where many items have even the rarest
     /// term that the two share, a hash chooses some of their pages. Every shard and replica makes the same choice.
-    fn is_trial(&self, query: &CompositeQuery, candidate: &ItemEntry) -> bool {
-        if !self.catalog.is_new(candidate) {
+    fn is_trial(&self, query: &CompositeQuery, candidate: &ItemEntry, scores: &ChannelScores) -> bool {
+        if !self.catalog.is_new(candidate) || self.remoteness(scores) >= 1.0 {
             return false;
         }
         let Some(trial_pages) = self.trial_pages else { return true };
@@ -253,7 +320,7 @@ impl SimilarityScorer {
 
     fn default_score(
         &self,
-        viewed_positives: u32,
+        query: &CompositeQuery,
         candidate: &ItemEntry,
         scores: &ChannelScores,
         is_trial: bool,
@@ -261,16 +328,17 @@ impl SimilarityScorer {
         let content_similarity = scores.content.max(0.0);
         let capped_similarity = content_similarity.min(1.0);
 
-        let popularity_ratio = (candidate.positives as f32 + 1.0) / (viewed_positives as f32 + 1.0);
+        let popularity_ratio = (candidate.positives as f32 + 1.0) / (query.viewed_positives as f32 + 1.0);
         let observed = behavior_similarity(scores, popularity_ratio)
             * shrinkage_factor(candidate.positives, CANDIDATE_SHRINKAGE)
-            * self.best_seller_discount(candidate.positives);
+            * self.best_seller_discount(candidate.positives)
+            * self.same_time_factor(query, candidate);
         let mut assumed = 0.0;
         if is_trial {
             assumed = (NEW_ITEM_BEHAVIOR * capped_similarity - observed).max(0.0);
         }
 
-        let mut behavior_share = shrinkage_factor(viewed_positives, VIEWED_SHRINKAGE) * complement_discount(scores);
+        let mut behavior_share = self.behavior_share(query, scores);
         if self.catalog.are_likes_purchases {
             behavior_share *= PURCHASE_BEHAVIOR_SHARE;
         }
@@ -370,7 +438,7 @@ mod tests {
             for number in 0..1_000 {
                 let mut entry = ItemEntry::new(format!("new-{number}").into(), 0, Vec::new());
                 entry.terms = query.profile[..term_count].to_vec();
-                trial_count += u32::from(scorer.is_trial(&query, &entry));
+                trial_count += u32::from(scorer.is_trial(&query, &entry, &ChannelScores::default()));
             }
             assert!(expected.contains(&trial_count), "{trial_count}");
         }
@@ -392,6 +460,21 @@ mod tests {
         let neighbour = score(100, "neighbour", 100, same_fans());
         assert!(score(100, "card", 100, ChannelScores { orders: 0.3, ..same_fans() }) < neighbour / 2.0);
         assert!(score(100, "milk", 300, same_fans()) < neighbour / 2.0);
+    }
+
+    #[test]
+    fn where_users_stay_in_their_town_a_new_item_is_similar_only_to_those_in_its_own() {
+        let catalog = CatalogAtTraining { unliked: Some(Vec::new()), ..CatalogAtTraining::default() };
+        let travel_range = stored_range(&range_parameters(TravelRange { radius_km: 10.0, log_odds: 4.0 }));
+        let scorer = SimilarityScorer { user_count: 300, catalog, travel_range, ..SimilarityScorer::default() };
+        let new = ItemEntry::new("new".into(), 0, Vec::new());
+        for viewed_positives in [0, 100] {
+            let query = CompositeQuery { viewed_positives, ..CompositeQuery::default() };
+            let [alike_in_town, twin_elsewhere] = [(0.1, 3.0), (1.0, 100.0)].map(|(content, km)| {
+                scorer.score(&query, &new, &ChannelScores { km_to_history: Some(km), ..only_content(content) }).total()
+            });
+            assert!(alike_in_town > twin_elsewhere, "{alike_in_town} and {twin_elsewhere}");
+        }
     }
 
     #[test]

@@ -81,6 +81,11 @@ impl ItemEntry {
         self.positives > 0
     }
 
+    /// Returns the Unix milliseconds from which the item is available, if it has a date.
+    pub(crate) fn available_from_ms(&self) -> Option<i64> {
+        self.availability.as_ref().map(|availability| availability.start)
+    }
+
     /// Returns the days since the item became available, which are above 0, or `None` if it has no date.
     pub(crate) fn age_days(&self, now_ms: i64) -> Option<f32> {
         Some(now_ms.saturating_sub(self.availability.as_ref()?.start).max(1) as f32 / docent_types::DAY_MS as f32)

@@ -1,8 +1,8 @@
 //! The hybrid is deterministic, uses its fitted ranker only if that is significantly better, and has no
 //! training-serving skew.
 use crate::fixture::{
-    TestDataset, TestUser, TrainingFixture, blob, device, hybrid_plan, phase, random_assignment, train_on_one_node,
-    with_settings,
+    TestDataset, TestUser, TrainingFixture, blob, device, hybrid_plan, phase, random_assignment, slot,
+    train_on_one_node, with_settings,
 };
 use crate::hashes;
 use docent_algorithms::composite::{CompositeBlob, CompositeRequest};
@@ -69,6 +69,29 @@ async fn the_fit_of_similar_items_is_the_same_on_one_and_on_three_workers() {
     assert!(one.metrics.contains_key("similar.fit.gain"), "{:?}", one.metrics);
     let three = TrainingFixture::healthy(3, &data).run(plan(random_assignment(3, 3))).await.unwrap();
     assert_eq!((hashes(&one), &one.metrics), (hashes(&three), &three.metrics));
+}
+
+#[tokio::test]
+async fn a_front_page_is_recognized_on_any_number_of_workers_once_the_upgrade_is_finalized() {
+    let mut data = Arc::unwrap_or_clone(TestDataset::planted(300, 120));
+    // The items of a day are its front page, of which each visitor reads three.
+    for (number, user) in (0_i64..).zip(&mut data.users) {
+        let mut page = Vec::from_iter((0..6).map(|place| format!("item-{}", number / 15 * 6 + place)));
+        page.sort_by_key(|item| slot(&format!("{number} {item}")));
+        let times_ms = (0..3).map(|step| (96 * number + step) * 60_000);
+        user.positives = page.into_iter().zip(times_ms).map(|(item, time_ms)| (item.into(), 1.0, time_ms)).collect();
+    }
+    let data = Arc::new(data);
+    let plan = |assignment: WorkerAssignment| with_settings(hybrid_plan(assignment), "trees=0");
+    let is_discounted = |outcome: &JobResult| outcome.global.windows(7).any(|bytes| bytes == b"chance.");
+
+    let one = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
+    assert!(one.metrics["similar.chance_share"] > 0.8 && is_discounted(&one), "{:?}", one.metrics);
+    let three = TrainingFixture::healthy(3, &data).run(plan(random_assignment(3, 3))).await.unwrap();
+    assert_eq!((hashes(&one), &one.metrics), (hashes(&three), &three.metrics));
+
+    let before_upgrade = JobPlan { cluster_format: 35, ..plan(WorkerAssignment::single_node(1)) };
+    assert!(!is_discounted(&TrainingFixture::healthy(1, &data).run(before_upgrade).await.unwrap()));
 }
 
 #[tokio::test]

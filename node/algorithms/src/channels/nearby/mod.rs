@@ -1,5 +1,5 @@
 //! The nearby channel, which proposes the items that are closest to the request's location. Where users stay
-//! within a range, it also proposes suitable items around their last like.
+//! within a range, it also proposes suitable items around their last like, or around the viewed item.
 //!
 //! Items are sorted by latitude. A search goes north and south from the request until the difference in latitude alone
 //! exceeds the distance of the worst candidate, so it is exact and reads only a band of the map.
@@ -151,7 +151,7 @@ impl ChannelSearch for NearbySearch<'_> {
             lists.push(self.nearest(request, center, request.depth, usize::MAX));
         }
         if self.index.has_travel_range
-            && self.query.is_personal()
+            && (self.query.is_personal() || self.query.seeks_nearby_alternatives)
             && let Some(newest) = self.query.history_locations.first()
         {
             lists.push(self.similar_around(request, self.query.location.unwrap_or(*newest)));

@@ -108,6 +108,10 @@ impl SimilarityWeights {
         parameters
     }
 
+    pub(super) fn proximity_weight(&self) -> f32 {
+        self.metadata[1]
+    }
+
     pub(crate) fn behavior_score(&self, pair: &PairFeatures) -> f32 {
         dot(&self.behavior, &pair.behavior) - self.best_seller_penalty * pair.behavior_share * pair.positives as f32
     }

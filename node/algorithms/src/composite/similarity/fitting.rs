@@ -62,9 +62,16 @@ pub(crate) struct SimilarityFit {
     pub(crate) served_ndcgs: Vec<f64>,
 }
 
+impl SimilarityFit {
+    /// Returns the outcome for a version that keeps the default score.
+    pub(crate) fn by_default(visits: &[VisitExample]) -> SimilarityFit {
+        let served_ndcgs = visits.iter().map(|visit| visit.ndcg(|pair| pair.default_score)).collect();
+        SimilarityFit { served_ndcgs, ..SimilarityFit::default() }
+    }
+}
+
 pub(crate) fn fit_similarity(visits: &[VisitExample]) -> SimilarityFit {
-    let served_ndcgs = visits.iter().map(|visit| visit.ndcg(|pair| pair.default_score)).collect();
-    let mut fit = SimilarityFit { served_ndcgs, ..SimilarityFit::default() };
+    let mut fit = SimilarityFit::by_default(visits);
     if visits.len() < MIN_VISITS {
         return fit;
     }

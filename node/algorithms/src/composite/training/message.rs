@@ -130,6 +130,11 @@ pub enum CompositeBlob {
     ComparedByNamedUsers(u16),
     /// Served by a user worker after a replay: a virtual worker's newest likes, held-out orders and new visitors.
     ListSample(u16),
+    /// Built by a user worker on request: the newest likes of some of a virtual worker's users, without their ids. It
+    /// needs format 36.
+    TimedLikes(u16),
+    /// Like [`Self::TimedLikes`], of only those users for whom a backend has sent an event.
+    TimedLikesOfNamedUsers(u16),
 }
 
 impl AlgorithmMessage for CompositeBlob {

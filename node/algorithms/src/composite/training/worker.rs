@@ -416,9 +416,10 @@ impl CompositeWorker {
             let catalog = self.encode_catalog_at_training(&mut metrics).await?;
             sections.insert(GraphChannel.name(), catalog.into());
             let sample = self.pull_catalog_sample().await?;
+            let learned = self.learn_similarity_parameters(&ranker, &mut metrics).await?;
             let fit = move || {
                 let types = TrainingAttributeTypes::infer(&schema.attributes.items, &sample);
-                complete_similarity_section(&mut sections, &sample, &types.all, is_evaluated)?;
+                complete_similarity_section(&mut sections, &sample, &types.all, learned, is_evaluated)?;
                 let fitted = fit_statistics(summaries, context_likes, &schema, types, &options, search_limits);
                 Ok::<_, TrainError>((sections, fitted))
             };
@@ -715,6 +716,10 @@ impl WorkerTrainer for CompositeWorker {
             }
             CompositeBlob::ComparedByNamedUsers(virtual_worker) => {
                 self.sample_compared_items(virtual_worker, true).await?.into()
+            }
+            CompositeBlob::TimedLikes(virtual_worker) => self.sample_timed_likes(virtual_worker, false).await?.into(),
+            CompositeBlob::TimedLikesOfNamedUsers(virtual_worker) => {
+                self.sample_timed_likes(virtual_worker, true).await?.into()
             }
             CompositeBlob::FanCounts { shared_with } => self.count_fans(shared_with).await?.into(),
             CompositeBlob::ParentSequenceGlobal => self.parent_sequence_global().await?,

@@ -119,7 +119,9 @@ impl CompositeWorker {
             };
             examples = self.session.compute(work).await?;
         }
-        let fit = self.session.compute(move || fit_similarity(&examples)).await?;
+        let is_ruled_out = model.similarity.as_ref().is_some_and(|scorer| scorer.chance.rules_out_fit());
+        let work = move || if is_ruled_out { SimilarityFit::by_default(&examples) } else { fit_similarity(&examples) };
+        let fit = self.session.compute(work).await?;
 
         let Some(sample) = self.pull_list_sample().await? else { return Ok((fit, Vec::new())) };
         let work = move || {

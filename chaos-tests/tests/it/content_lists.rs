@@ -50,7 +50,8 @@ fn publish(client: &NodeClient) {
 fn send_history(client: &NodeClient, user: &str, rows: &[(&str, &str, Option<f32>)]) {
     let start_ms = now_ms() - 3_600_000;
     let events = (0..).zip(rows).map(|(minute, (item, kind, value)): (i64, _)| {
-        json!({ "user_id": user, "item_id": item, "type": kind, "value": value, "timestamp": start_ms + minute * 60_000 })
+        let timestamp_ms = start_ms + minute * 60_000;
+        json!({ "user_id": user, "item_id": item, "type": kind, "value": value, "timestamp": timestamp_ms })
     });
     client.ingest(&Vec::from_iter(events)).unwrap();
 }

@@ -152,9 +152,9 @@ def test_a_conditional_write_uses_the_headers_of_request(docent, user):
 
 def test_a_content_site_gets_its_rows(docent):
     docent.put_items(
-        {"item_id": f"{topic}-{number}", "title": f"On {topic}", "categories": [topic], "published": f"2020-01-0{number}"}
+        {"item_id": f"{topic}-{day}", "title": f"On {topic}", "categories": [topic], "published": f"2020-01-0{day}"}
         for topic in ["jazz", "chess"]
-        for number in range(1, 7)
+        for day in range(1, 7)
     )
     docent.send_events(
         {"user_id": f"reader-{number}", "item_id": f"{topic}-{(number // 2 + offset) % 6 + 1}", "type": "read"}

@@ -36,8 +36,8 @@ pub struct StartExperimentRequest {
     /// The control, followed by the arms that are compared with it.
     #[serde(deserialize_with = "list::bounded")]
     pub arms: Vec<ArmRequest>,
-    /// Metric that decides the verdict. Default: `clicks`. If the arms differ in `list`, it is `total_revenue`, or `goal`
-    /// for a site that has one and no purchases.
+    /// Metric that decides the verdict. Default: `clicks`. If the arms differ in `list`, it is `total_revenue`, or
+    /// `goal` for a site that has one and no purchases.
     #[schema(value_type = Option<external_schemas::ExperimentMetric>)]
     pub metric: Option<ExperimentMetric>,
     /// Time after a click within which a purchase of that item counts: `1h` to `90d`. Default: `7d`.

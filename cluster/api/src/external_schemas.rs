@@ -34,7 +34,8 @@ macro_rules! enumerations {
 
 enumerations! {
     /// Kind of list. `bought_together` takes a cart in `item_ids`, and `similar` takes one id there. `buy_again`,
-    /// `recently_viewed`, `continue` and `because_you_viewed` need a user, who is optional for the others. Only a scenario can have `none`.
+    /// `recently_viewed`, `continue` and `because_you_viewed` need a user, who is optional for the others. Only a
+    /// scenario can have `none`.
     ListKind: list_kind::ListKind;
     /// Why a fallback was served: the request lacks the item or user that the list needs, the catalog lacks the item,
     /// the model has no usable history of the user, or the list had only pins and backfill.

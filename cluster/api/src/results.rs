@@ -120,7 +120,8 @@ pub struct ResultsReport {
     /// The currencies without a rate. Their revenue is only in the rows' `by_currency`.
     #[serde(default)]
     pub unconverted_currencies: Vec<String>,
-    /// What the rows' `goal` counts: the schema's goal, such as `subscribe`. It is null if that is a purchase or absent.
+    /// What the rows' `goal` counts: the schema's goal, such as `subscribe`. It is null if that is a purchase or
+    /// absent.
     pub goal: Option<String>,
     /// False if the period has no purchase at all. A report for people should then leave out orders and revenue.
     #[serde(default)]
@@ -199,7 +200,8 @@ pub struct ResultsWarning {
 
 impl ResultsReport {
     /// Returns the rows as CSV with a header. The column `warnings` has the kinds of the report's warnings. Two columns
-    /// follow for each entry of `by_currency`, so that no column mixes currencies, and two for the goal if there is one.
+    /// follow for each entry of `by_currency`, so that no column mixes currencies, and two for the goal if there is
+    /// one.
     ///
     /// # Errors
     /// `Unavailable` if a shard is missing, because a file with too low sums would outlast the outage.

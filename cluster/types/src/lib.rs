@@ -33,7 +33,7 @@
 //! | [`query`], [`context`] | recommendation requests and responses |
 //! | [`ranker_examples`] | the export of the ranker's training examples |
 //! | [`reason`] | the main reason for an item's place in a list |
-//! | [`list_kind`] | the kinds of list that a request can name, and their fields |
+//! | [`list_kind`], [`history_list`], [`value_list`] | the kinds of list that a request can name, and their fields |
 //! | [`request_options`] | the table of the options that requests and scenarios can set |
 //! | [`results`] | the counts of what lists have earned |
 //! | [`rules`] | business rules: filters, boosts, pins, reserves, caps and scenarios |

@@ -113,7 +113,7 @@ class Operations(ABC):
 
         A user's `pending_events`, such as this page's view, count in this list at once. To store them, `track` them.
 
-        The option `text` asks for the items that match a wish. `values={"by": "author"}` lists authors instead of items.
+        The option `text` asks for the items that match a wish. `values={"by": "author"}` lists authors.
 
         `item_id` is the item on whose page the list is shown, for a `scenario` that chooses the kind of list.
         """

@@ -264,8 +264,9 @@ mod tests {
             let features = std::array::from_fn(|index| values.get(index).copied().unwrap_or(0.0));
             let query =
                 QueryEvidence { history_len, is_visit_start, has_trained_item, has_imported_vector, ends_with_purchase };
-            let evidence =
-                ItemEvidence { positives, is_new, attribute_match, shared_term_match, ended_search, distance_km, predicted_rating };
+            let evidence = ItemEvidence {
+                positives, is_new, attribute_match, shared_term_match, ended_search, distance_km, predicted_rating,
+            };
             let ranker = ranker(0.3);
             let scorer = RequestScorer::new(&ranker, kind, query);
 

@@ -21,8 +21,8 @@ impl ExperimentUnits<'_> {
     }
 
     /// Returns the index of the enrollment in whose total the sale or the goal at `index` counts, which is credited to
-    /// `click`. A visit goes on after its merge, because people log in to pay, but a click on one of the account's lists
-    /// ends it.
+    /// `click`. A visit goes on after its merge, because people log in to pay, but a click on one of the account's
+    /// lists ends it.
     pub(super) fn of_outcome(self, index: usize, click: Option<usize>, events: &[SalesEvent]) -> usize {
         let purchase = &events[index];
         let is_in_visit = |visitor: &Enrollment, merge: EnrollmentMerge| {

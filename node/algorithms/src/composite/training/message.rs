@@ -59,7 +59,7 @@ pub enum CompositeRequest {
     DropSequenceParts,
     /// Asks a user worker to build [`CompositeBlob::OrderSample`].
     SampleOrders,
-    /// Asks the chief worker to look for ancillary items in the samples. The response is a [`StatisticsReport`].
+    /// Asks the chief worker to look for ancillary items and ended searches. The response is `OrderFindings`.
     FindAncillaryItems,
     /// Asks the chief worker to fit and measure similar items. The response is a [`StatisticsReport`].
     EvaluateSimilarItems,

@@ -334,7 +334,11 @@ impl EventIngester<'_> {
                 let search_deadline = if is_checkout { deadline.at_most(MAX_REPORT_SEARCH_WAIT) } else { deadline };
                 let mut plan = match self.plan_owners(claims, search_deadline).await {
                     Err(error) if is_checkout => {
-                        tracing::warn!(%error, "could not search for other owners of reported orders; they may count twice until their lines are imported again");
+                        tracing::warn!(
+                            %error,
+                            "could not search for other owners of reported orders; they may count twice until their \
+                             lines are imported again"
+                        );
                         let view = self.gateway.metadata_view()?;
                         let hints =
                             claims.iter().map(|claim| view.hasher().order_hint(claim.order, claim.owner.as_str()));
@@ -587,7 +591,11 @@ pub(super) fn finish_second_search(result: Result<()>, is_checkout: bool) -> Res
             Err(Error::new(ErrorKind::Unknown, message))
         }
         Err(error) => {
-            tracing::warn!(%error, "could not move reported orders to their owners; they may count twice until their lines are imported again");
+            tracing::warn!(
+                %error,
+                "could not move reported orders to their owners; they may count twice until their lines are imported \
+                 again"
+            );
             Ok(())
         }
         Ok(()) => Ok(()),

@@ -101,8 +101,8 @@ impl CompositeWorker {
         self.session.compute(work).await
     }
 
-    /// Builds [`CompositeBlob::TimedLikes`]. It includes the held-out likes, so that the evaluated version gets the same
-    /// discount as the published one.
+    /// Builds [`CompositeBlob::TimedLikes`]. It includes the held-out likes, so that the evaluated version gets the
+    /// same discount as the published one.
     pub(super) async fn sample_timed_likes(
         &self,
         virtual_worker: u16,

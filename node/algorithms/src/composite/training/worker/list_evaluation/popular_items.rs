@@ -1,5 +1,5 @@
-//! Chooses the memory of the popular list on the visitors who began before the cut, and then measures that list on those
-//! who began after it.
+//! Chooses the memory of the popular list on the visitors who began before the cut, and then measures that list on
+//! those who began after it.
 
 use super::ndcg;
 use crate::composite::training::list_sample::{ListSample, WantedItems};

@@ -52,6 +52,8 @@ pub enum Feature {
     ContentLists,
     /// Results and experiments count the schema's goal.
     GoalCounts,
+    /// Jobs store how similar items allow for time on offer, distance and rare words.
+    SimilarityBeyondChance,
 }
 
 impl Feature {
@@ -77,6 +79,7 @@ impl Feature {
             | Feature::UploadColumnFormats
             | Feature::ContentLists
             | Feature::GoalCounts
+            | Feature::SimilarityBeyondChance
             | Feature::RevenueByCurrency
             | Feature::MergedEnrollments
             | Feature::SaleReports

@@ -201,9 +201,8 @@ impl SimilarityScorer {
         terms.into()
     }
 
-    /// Prepares a query's profiles for the part that content has in its score. The vocabulary stresses rare terms,
-    /// which tell apart the items that behavior finds. Where content decides, one rare word would outweigh a shared
-    /// subject.
+    /// Prepares a query's profiles for the part that content has in its score. The vocabulary stresses rare terms, to
+    /// tell apart the items that behavior finds. Where content decides, one rare word would outweigh a shared subject.
     pub(super) fn reweight_profiles(&self, query: &mut CompositeQuery, statistics: &CatalogStatistics) {
         let is_content_only = query.similarity_evidence == Some(SimilarityEvidence::ContentOnly);
         let strength = if is_content_only { self.usual_idf } else { self.chance.share };

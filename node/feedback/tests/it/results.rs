@@ -46,7 +46,7 @@ fn read(state: &InMemoryView) -> ShardResults {
 }
 
 fn total(state: &InMemoryView, origin: OriginId) -> [i64; 6] {
-    let ResultCounts { lists, impressions, clicks, orders, purchases, revenue } =
+    let ResultCounts { lists, impressions, clicks, orders, purchases, revenue, .. } =
         read(state).totals[&ResultKey::total(0, origin)];
     [lists, impressions, clicks, orders, purchases, revenue]
 }

@@ -201,8 +201,7 @@ impl ChanceDiscount {
 mod tests {
     use super::*;
 
-    /// In each of 40 weeks, 30 visitors like three items. `choose` maps the week, the visitor and a random number to
-    /// one.
+    /// In each of 40 weeks, 30 visitors like three items. `choose` gets the week, the visitor and a random number.
     fn measure(choose: fn(usize, usize, usize) -> usize) -> TimeOnOffer {
         let mut users = Vec::new();
         for user in 0..1_200 {

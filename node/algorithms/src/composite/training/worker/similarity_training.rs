@@ -17,6 +17,7 @@ use docent_placement::hash::fingerprint;
 use docent_train::timeline::UserTimeline;
 use docent_train::{TrainError, wire};
 use docent_types::item::Item;
+use docent_types::upgrade::Feature;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -29,8 +30,6 @@ const MAX_USERS_PER_VIRTUAL_WORKER: usize = 256;
 const TIMED_LIKES_PER_VIRTUAL_WORKER: usize = 2_048;
 /// The number of a user's newest likes among them.
 const MAX_TIMED_LIKES_PER_USER: usize = 64;
-/// The first format whose members read the parameters of [`CompositeWorker::learn_similarity_parameters`].
-const TIME_AND_RANGE_FORMAT: u8 = 36;
 
 /// A part of one visit, without its user.
 #[derive(Serialize, Deserialize)]
@@ -142,7 +141,7 @@ impl CompositeWorker {
         ranker: &ModelRanker,
         metrics: &mut BTreeMap<String, f64>,
     ) -> Result<SimilarityParameters, TrainError> {
-        if self.session.request.cluster_format < TIME_AND_RANGE_FORMAT {
+        if self.session.request.cluster_format < Feature::SimilarityBeyondChance.format() {
             return Ok(SimilarityParameters::new());
         }
         let mut parameters = ranker.terms().travel_range.map(range_parameters).unwrap_or_default();

@@ -4469,10 +4469,10 @@ export interface components {
     /**
      * @description Origin of an item: the live model, popularity, similarity to another item, shared orders, the user's own events, its date, a match with a text or a search, a pin, or exploration.
      *
-     *     Values: `model`, `popular`, `similar`, `bought_together`, `history`, `pinned`, `explored`, `trial`, `search`.
+     *     Values: `model`, `popular`, `similar`, `bought_together`, `history`, `pinned`, `explored`, `trial`, `search`, `latest`.
      * @enum {string}
      */
-    ItemSource: "model" | "popular" | "similar" | "bought_together" | "history" | "pinned" | "explored" | "trial" | "search";
+    ItemSource: "model" | "popular" | "similar" | "bought_together" | "history" | "pinned" | "explored" | "trial" | "search" | "latest";
     /** @description A training job with its settings and state. */
     Job: {
       /**
@@ -5493,10 +5493,10 @@ export interface components {
     /**
      * @description Kind of an item's main reason. More kinds may be added, so show `text` for an unknown one.
      *
-     *     Values: `bought_before`, `seen_before`, `bought_with`, `same_attribute`, `same_category`, `history`, `similar`, `trending`, `nearby`, `profile`, `context`, `new`, `popular`, `pinned`, `discovery`, `none`.
+     *     Values: `bought_before`, `seen_before`, `bought_with`, `same_attribute`, `same_category`, `history`, `similar`, `trending`, `nearby`, `profile`, `context`, `new`, `popular`, `pinned`, `discovery`, `none`, `text`.
      * @enum {string}
      */
-    ReasonKind: "bought_before" | "seen_before" | "bought_with" | "same_attribute" | "same_category" | "history" | "similar" | "trending" | "nearby" | "profile" | "context" | "new" | "popular" | "pinned" | "discovery" | "none";
+    ReasonKind: "bought_before" | "seen_before" | "bought_with" | "same_attribute" | "same_category" | "history" | "similar" | "trending" | "nearby" | "profile" | "context" | "new" | "popular" | "pinned" | "discovery" | "none" | "text";
     /** @description A replica's entry in a receipt. */
     ReceiptReplica: {
       /** @description Whether the node is up. */
@@ -6024,7 +6024,10 @@ export interface components {
       currency?: string | null;
       /** @description The first day of the period in UTC, as `YYYY-MM-DD`. */
       first_day: string;
-      /** @description What the rows' `goal` counts: the schema's goal, such as `subscribe`. It is null if that is a purchase or absent. */
+      /**
+       * @description What the rows' `goal` counts: the schema's goal, such as `subscribe`. It is null if that is a purchase or
+       *     absent.
+       */
       goal?: string | null;
       /** @description False if the period has no purchase at all. A report for people should then leave out orders and revenue. */
       has_orders?: boolean;

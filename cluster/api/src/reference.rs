@@ -3,6 +3,9 @@
 use crate::operations::{GROUPS, Operation};
 use crate::route::RouteSpec;
 
+/// A route that begins with this many inputs of an earlier one refers to that.
+const MIN_SHARED_INPUTS: usize = 10;
+
 const INTRODUCTION: &str = "\
 # API operations
 
@@ -22,19 +25,26 @@ call those routes [from other origins](../browsers.md). An operation acts in the
 /// Renders all operations and their routes as Markdown.
 pub fn reference_page() -> String {
     let mut page = INTRODUCTION.to_owned();
+    let mut described_routes = Vec::new();
     for group in GROUPS {
         page += &format!("\n## {}\n\n", group.description);
-        page += "| operation | HTTP | gRPC | needs | audit | description |\n|---|---|---|---|---|---|\n";
+        page += "| operation | HTTP | gRPC | roles | audit | description |\n|---|---|---|---|---|---|\n";
         for operation in group.operations {
-            page += &operation_row(*operation);
+            page += &operation_row(*operation, &mut described_routes);
         }
     }
     page
 }
 
-fn operation_row(operation: Operation) -> String {
+/// The inputs of a route that the page has listed.
+struct DescribedRoute {
+    operation_name: &'static str,
+    inputs: Vec<&'static str>,
+}
+
+fn operation_row(operation: Operation, described_routes: &mut Vec<DescribedRoute>) -> String {
     let permission = operation.permission();
-    let mut roles = permission.describe_roles();
+    let mut roles = permission.describe_roles().trim_start_matches("the role ").to_owned();
     if permission.is_open_to_browsers {
         roles += ", or a browser credential";
     }
@@ -45,20 +55,26 @@ fn operation_row(operation: Operation) -> String {
     let rpcs = code_list(operation.rpcs().iter().copied());
     let mut routes = Vec::new();
     for route in operation.routes() {
-        routes.push(describe_route(&route.spec()));
+        routes.push(describe_route(operation.name(), &route.spec(), described_routes));
     }
     let routes = routes.join("; ");
     format!("| `{}` | {routes} | {rpcs} | {roles} | {audit} | {} |\n", operation.name(), operation.description())
 }
 
-fn describe_route(route: &RouteSpec) -> String {
+fn describe_route(operation_name: &'static str, route: &RouteSpec, earlier: &mut Vec<DescribedRoute>) -> String {
     let mut text = format!("`{} {}`", route.method.as_str(), route.path);
     let mut inputs: Vec<&str> = route.query_parameters.iter().map(|parameter| parameter.name).collect();
     if route.accepts_if_match {
         inputs.push("If-Match");
     }
-    if !inputs.is_empty() {
-        text += &format!(" ({})", code_list(inputs.into_iter()));
+    let shared_count = |other: &DescribedRoute| inputs.iter().zip(&other.inputs).take_while(|(a, b)| a == b).count();
+    if let Some(other) = earlier.iter().find(|other| shared_count(other) >= MIN_SHARED_INPUTS) {
+        let count = shared_count(other);
+        let rest = code_list(inputs[count - 1..].iter().copied());
+        text += &format!(" (those of `{}` up to {rest})", other.operation_name);
+    } else if !inputs.is_empty() {
+        text += &format!(" ({})", code_list(inputs.iter().copied()));
+        earlier.push(DescribedRoute { operation_name, inputs });
     }
     text
 }

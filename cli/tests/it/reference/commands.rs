@@ -16,9 +16,13 @@ commands share is described at the first. [Errors](errors.md) lists the exit cod
 The following flags apply to all commands.
 ";
 
+const GLOBAL_MARK: &str = " [also for all subcommands]";
+
 pub(super) fn page() -> String {
     let root = Cli::command();
     let mut page = format!("{INTRODUCTION}{}", markdown::definition_list(&argument_rows(&root)));
+    // The introduction says this of all the flags above.
+    page = page.replace(GLOBAL_MARK, "");
     let mut described_rows = DescribedRows::default();
     for command in root.get_subcommands() {
         page += &render_command(command, "docent", &mut described_rows);
@@ -103,7 +107,7 @@ fn describe_argument(argument: &Arg) -> String {
         text += &format!(" [environment: `{}`]", variable.display());
     }
     if argument.is_global_set() {
-        text += " [also for all subcommands]";
+        text += GLOBAL_MARK;
     }
     text
 }

@@ -22,7 +22,9 @@ impl DescribedRows {
         let mut names_by_heading: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for row in std::mem::take(rows) {
             if let Some(earlier_heading) = self.heading_by_row.get(row.as_slice()) {
-                names_by_heading.entry(earlier_heading.clone()).or_default().push(row[0].clone());
+                // The earlier section also has the name of a flag's value.
+                let name = row[0].split_once(' ').map_or_else(|| row[0].clone(), |(flag, _)| format!("{flag}`"));
+                names_by_heading.entry(earlier_heading.clone()).or_default().push(name);
                 continue;
             }
             if row.join(" ").split_whitespace().count() >= SHARED_ROW_WORDS_MIN {

@@ -384,7 +384,8 @@ mod tests {
         let counts = arm(10, 3);
         let released = codec::encode(&(counts.clicks, counts.purchases, counts.revenue));
         let decoded: ArmCounts = codec::decode("counts", &released).unwrap();
-        assert_eq!(decoded, ArmCounts { total_revenue: MetricSums::default(), ..counts });
+        let absent = MetricSums::default();
+        assert_eq!(decoded, ArmCounts { total_revenue: absent, goal: absent, ..counts });
         assert_eq!(codec::encode(&decoded), released);
     }
 

@@ -7,7 +7,7 @@ const STRING_BYTES: usize = 32;
 /// The memory of the value of a map entry, and the entry's share of half-empty B-tree nodes.
 const ENTRY_BYTES: usize = 40;
 /// The memory of a struct such as an event or a query, or of the first node of a map.
-const OBJECT_BYTES: usize = 560;
+const OBJECT_BYTES: usize = 624;
 /// The extra bytes that a number takes in a list of `f64`, compared with its text.
 const COMMA_BYTES: usize = 6;
 /// The decoder's error may quote one string in full, with up to six bytes for each byte of the string, and the message

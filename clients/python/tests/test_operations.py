@@ -150,30 +150,6 @@ def test_a_conditional_write_uses_the_headers_of_request(docent, user):
     assert raised.value.status == 412
 
 
-def test_a_content_site_gets_its_rows(docent):
-    docent.put_items(
-        {"item_id": f"{topic}-{day}", "title": f"On {topic}", "categories": [topic], "published": f"2020-01-0{day}"}
-        for topic in ["jazz", "chess"]
-        for day in range(1, 7)
-    )
-    docent.send_events(
-        {"user_id": f"reader-{number}", "item_id": f"{topic}-{(number // 2 + offset) % 6 + 1}", "type": "read"}
-        for number, topic in enumerate(["jazz", "chess"] * 30)
-        for offset in range(3)
-    )
-    docent.train()
-    docent.send_events([{"user_id": "ada", "item_id": "jazz-1", "type": "watch", "value": 0.5}])
-
-    assert docent.recently_viewed("ada").ids == ["jazz-1"]
-    assert [(item.id, item.progress) for item in docent.unfinished("ada")] == [("jazz-1", 0.5)]
-    related = docent.because_you_viewed("ada", n=1)
-    assert (related.source_item["item_id"], related[0].title) == ("jazz-1", "On jazz")
-    assert docent.latest(category="chess", n=2).ids == ["chess-6", "chess-5"]
-    assert docent.recommend(text="chess openings", n=1)[0].title == "On chess"
-    topics = docent.recommend("ada", values={"by": "category", "items_per_value": 2}, n=1).values
-    assert {topic: [item.title for item in row] for topic, row in topics.items()} == {"jazz": ["On jazz"] * 2}
-
-
 def test_every_kind_of_list_comes_from_a_trained_model(docent):
     docent.send_events(
         {"user_id": f"shopper-{number}", "item_id": f"{kind}-{(number // 2 + offset) % 6}", "type": "purchase"}

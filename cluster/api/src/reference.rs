@@ -70,8 +70,9 @@ fn describe_route(operation_name: &'static str, route: &RouteSpec, earlier: &mut
     let shared_count = |other: &DescribedRoute| inputs.iter().zip(&other.inputs).take_while(|(a, b)| a == b).count();
     if let Some(other) = earlier.iter().find(|other| shared_count(other) >= MIN_SHARED_INPUTS) {
         let count = shared_count(other);
-        let rest = code_list(inputs[count - 1..].iter().copied());
-        text += &format!(" (those of `{}` up to {rest})", other.operation_name);
+        let further = code_list(inputs[count..].iter().copied());
+        let further = if further.is_empty() { further } else { format!("; {further}") };
+        text += &format!(" (those of `{}` up to `{}`{further})", other.operation_name, inputs[count - 1]);
     } else if !inputs.is_empty() {
         text += &format!(" ({})", code_list(inputs.iter().copied()));
         earlier.push(DescribedRoute { operation_name, inputs });

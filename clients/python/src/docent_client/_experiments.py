@@ -56,15 +56,18 @@ class Experiment(TabularResult):
         self.warnings = response["warnings"]
 
     def _frame_columns(self) -> dict[str, list[Any]]:
-        return collect_columns([_to_row(arm, metric) for metric in _METRICS for arm in self.arms])
+        results = [(arm, metric, arm.get(metric)) for metric in _METRICS for arm in self.arms]
+        # Only an experiment of a site with a goal has that metric.
+        return collect_columns([_to_row(arm, metric, result) for arm, metric, result in results if result])
 
     def _table_rows(self) -> list[tuple[str, ...]]:
-        rows: list[tuple[str, ...]] = [("arm", "users", f"{self.metric} per user", "difference (95 % interval)")]
+        metric_name = self.response.get("goal") if self.metric == "goal" else self.metric
+        rows: list[tuple[str, ...]] = [("arm", "users", f"{metric_name} per user", "difference (95 % interval)")]
         for arm in self.arms:
             name = f"{arm['name']} (stopped)" if arm.get("stopped_ms") else arm["name"]
-            result = arm[self.metric]
-            difference = _format_difference(result.get("comparison"))
-            rows.append((name, f"{arm['users']:,}", f"{result['per_user']:.4f}", difference))
+            if result := arm.get(self.metric):
+                difference = _format_difference(result.get("comparison"))
+                rows.append((name, f"{arm['users']:,}", f"{result['per_user']:.4f}", difference))
         return rows
 
     def _footer_lines(self) -> list[str]:
@@ -72,8 +75,7 @@ class Experiment(TabularResult):
         return lines + [f"warning: {warning}" for warning in self.warnings]
 
 
-def _to_row(arm: types.ExperimentArm, metric: types.ExperimentMetric) -> dict[str, Any]:
-    result = arm[metric]
+def _to_row(arm: types.ExperimentArm, metric: types.ExperimentMetric, result: types.ArmMetric) -> dict[str, Any]:
     row: dict[str, Any] = {
         "arm": arm["name"],
         "metric": metric,

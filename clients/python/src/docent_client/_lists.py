@@ -66,6 +66,7 @@ class OnboardingOptions(TypedDict, total=False):
     serendipity: float | None
     backfill: bool | None
     shown: bool | None
+    content_only: bool | None
     cursor: str | None
     explain: bool | None
     deadline_ms: int | None

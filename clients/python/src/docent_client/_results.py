@@ -9,7 +9,7 @@ from ._tables import TabularResult
 
 _LABELS = ("day", "scenario", "list", "item_id")
 _FIGURES = ("lists", "impressions", "clicks", "orders", "purchases", "revenue", "shop_orders", "shop_revenue")
-_PRINTED_FIGURES = ("lists", "impressions", "clicks", "orders", "revenue")
+_GOAL_FIGURES = ("goal", "site_goal")
 _MAX_PRINTED_ROWS = 31
 
 
@@ -48,7 +48,7 @@ class ResultsReport(TabularResult):
     """What lists have earned in a period, beside the whole shop.
 
     Its frame has the figures of `types.ResultRow` as columns. `day`, `scenario`, `list` and `item_id` are empty unless
-    the rows are grouped by them.
+    the rows are grouped by them. `goal` and `site_goal` are there if the schema has a goal.
 
     Attributes:
         total: The whole period. An order can count in several rows, so this is not their sum.
@@ -66,23 +66,38 @@ class ResultsReport(TabularResult):
         self.warnings = response["warnings"]
 
     def _frame_columns(self) -> dict[str, list[Any]]:
-        return {name: [row.get(name) for row in self.rows] for name in _LABELS + _FIGURES}
+        names = _LABELS + _FIGURES + (_GOAL_FIGURES if self.response.get("goal") else ())
+        return {name: [row.get(name) for row in self.rows] for name in names}
+
+    def _has_orders(self) -> bool:
+        return bool(self.response.get("has_orders") or self.total["shop_orders"])
 
     def _table_rows(self) -> list[tuple[str, ...]]:
-        labels = [name for name in _LABELS if any(row.get(name) for row in self.rows)]
-        header = (*labels, *_PRINTED_FIGURES)
-        rows = [tuple(_format_cell(row, name) for name in header) for row in self.rows[:_MAX_PRINTED_ROWS]]
-        return [header, *rows]
+        headings: dict[str, str] = {name: name for name in _LABELS if any(row.get(name) for row in self.rows)}
+        headings |= {name: name for name in ("lists", "impressions", "clicks")}
+        if goal := self.response.get("goal"):
+            headings["goal"] = goal
+        if self._has_orders():
+            headings |= {"orders": "orders", "revenue": "revenue"}
+        rows = [tuple(_format_cell(row, name) for name in headings) for row in self.rows[:_MAX_PRINTED_ROWS]]
+        return [tuple(headings.values()), *rows]
 
     def _footer_lines(self) -> list[str]:
         lines = []
         if len(self.rows) > _MAX_PRINTED_ROWS:
             lines.append(f"and {len(self.rows) - _MAX_PRINTED_ROWS:,} more in `rows`")
         period = f"{self.response['first_day']} to {self.response['last_day']}"
-        revenue = f"{self.total['revenue']:,.2f} of the shop's {self.total['shop_revenue']:,.2f}"
-        if currency := self.response.get("currency"):
-            revenue += f" {currency}"
-        lines.append(f"{period}: {revenue} followed a click; only an experiment shows the gain")
+        outcomes = []
+        if goal := self.response.get("goal"):
+            outcomes.append(f"{_format_cell(self.total, 'goal')} of {_format_cell(self.total, 'site_goal')} {goal}")
+        if self._has_orders():
+            revenue = f"{self.total['revenue']:,.2f} of the shop's {self.total['shop_revenue']:,.2f}"
+            currency = self.response.get("currency")
+            outcomes.append(f"{revenue} {currency}" if currency else revenue)
+        if outcomes:
+            lines.append(f"{period}: {' and '.join(outcomes)} followed a click; only an experiment shows the gain")
+        else:
+            lines.append(f"{period}: {self.total['clicks']:,} clicks")
         return lines + [f"warning: {warning['message']}" for warning in self.warnings]
 
 
@@ -94,4 +109,4 @@ def _format_cell(row: Mapping[str, object], name: str) -> str:
         return f"{value} (fallback)"
     if isinstance(value, str):
         return value
-    return f"{value:,.2f}" if name == "revenue" else f"{value:,}"
+    return f"{value:,.2f}" if name == "revenue" else f"{value:,}".removesuffix(".0")

@@ -2,7 +2,7 @@
 
 use crate::graph::{self, GraphFormula, GraphNormalization, source};
 use crate::sharding::{dot, part_hashes, scored_items};
-use crate::support::start_cluster;
+use crate::support::{first_row_with_reasons, start_cluster};
 use anyhow::{Context, Result, ensure};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::test_cluster::TestCluster;
@@ -131,12 +131,9 @@ fn a_blend_reacts_to_likes_and_take_downs_and_reports_its_reasons_and_channel_we
     let clicked = item_ids(&clients[0].get("/v1/popular?n=1").unwrap().1).remove(0);
     let event = json!({ "event_id": "e", "user_id": "newcomer", "item_id": clicked, "type": "like" });
     clients[0].ingest(&[event]).unwrap();
-    let response = clients[1].recommend_with(json!({ "user_id": "newcomer", "n": 10, "explain": true })).unwrap();
+    let response = clients[1].recommend_with(json!({ "user_id": "newcomer", "n": 30, "explain": true })).unwrap();
     assert_eq!(source(&response, 0), "model", "{response}");
-    // A row that popularity alone would list names no like.
-    let popular = item_ids(&clients[0].get("/v1/popular?n=11").unwrap().1);
-    let personal_row = item_ids(&response).iter().position(|id| !popular.contains(id)).unwrap();
-    let reasons = response["items"][personal_row]["reasons"].as_array().unwrap();
+    let reasons = first_row_with_reasons(&response)["reasons"].as_array().unwrap();
     assert_eq!((reasons.len(), &reasons[0]["item_id"]), (1, &json!(clicked)), "{response}");
     let similar = clients[2].get(&format!("/v1/items/{clicked}/similar?n=5")).unwrap().1;
     assert_eq!((source(&similar, 0), item_ids(&similar).len()), ("similar", 5), "{similar}");

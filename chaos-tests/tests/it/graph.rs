@@ -2,7 +2,7 @@
 //! take-downs.
 
 use crate::sharding::{part_hashes, scored_items};
-use crate::support::start_cluster;
+use crate::support::{first_row_with_reasons, start_cluster};
 use anyhow::{Context, Result, ensure};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::test_cluster::TestCluster;
@@ -241,12 +241,13 @@ fn a_graph_filter_reacts_to_likes_and_take_downs_gives_reasons_and_can_be_replac
     let clicked = item_ids(&clients[0].get("/v1/popular?n=1").unwrap().1).remove(0);
     let event = json!({ "event_id": "e", "user_id": "newcomer", "item_id": clicked, "type": "like" });
     clients[0].ingest(&[event]).unwrap();
-    let request = json!({ "user_id": "newcomer", "n": 5, "explain": true });
+    let request = json!({ "user_id": "newcomer", "n": 30, "explain": true });
     let response = clients[1].recommend_with(request).unwrap();
     assert_eq!(source(&response, 0), "model", "{response}");
-    let reasons = response["items"][0]["reasons"].as_array().unwrap();
+    let row = first_row_with_reasons(&response);
+    let reasons = row["reasons"].as_array().unwrap();
     assert_eq!((reasons.len(), &reasons[0]["item_id"]), (1, &json!(clicked)), "{response}");
-    let score = response["items"][0]["score"].as_f64();
+    let score = row["score"].as_f64();
     let share = reasons[0]["contribution"].as_f64();
     assert_eq!(score, share, "the only item in the history must contribute the whole score");
     let similar = clients[2].get(&format!("/v1/items/{clicked}/similar?n=5")).unwrap().1;

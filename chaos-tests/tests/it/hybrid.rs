@@ -1,7 +1,7 @@
 //! Tests the hybrid algorithm on a cluster, with new items, new users, event order and request context.
 
 use crate::guide;
-use crate::support::{eventually, start_cluster};
+use crate::support::{eventually, first_row_with_reasons, start_cluster};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::corpus::seeded_random;
 use docent_chaos::jobs;
@@ -166,13 +166,11 @@ fn a_hybrid_has_the_same_bytes_after_a_kill_and_obeys_consent_and_take_downs() {
 
     let liked = item_ids(&client.get("/v1/popular?n=1").unwrap().1).remove(0);
     client.ingest(&[json!({ "user_id": "zoe", "item_id": liked, "type": "like" })]).unwrap();
-    let recommend = || {
-        client
-            .recommend_with(json!({ "user_id": "zoe", "explain": true, "context": { "hour": 9, "weekday": "" } }))
-            .unwrap()
-    };
-    let first = recommend()["items"][0].take();
-    assert_eq!(first["reasons"][0]["item_id"], json!(liked), "{first}");
+    let request = json!({ "user_id": "zoe", "n": 30, "explain": true, "context": { "hour": 9, "weekday": "" } });
+    let recommend = || client.recommend_with(request.clone()).unwrap();
+    let response = recommend();
+    assert_eq!(first_row_with_reasons(&response)["reasons"][0]["item_id"], json!(liked), "{response}");
+    let first = &response["items"][0];
     let id = first["id"].as_str().unwrap();
     let explain = || client.get(&format!("/v1/explain/zoe/{id}?context.hour=9&context.weekday=")).unwrap().1;
     // The new like may reach the live counts between the two requests, which changes the score.

@@ -33,3 +33,10 @@ pub(crate) fn eventually(what: &str, condition: impl Fn() -> bool) {
         std::thread::sleep(Duration::from_millis(20)); // between polls of other processes
     }
 }
+
+/// Returns the first row that names an item of the history. One that popularity alone would list names none.
+#[track_caller]
+pub(crate) fn first_row_with_reasons(response: &Value) -> &Value {
+    let row = response["items"].as_array().unwrap().iter().find(|row| row["reasons"][0].is_object());
+    row.unwrap_or_else(|| panic!("no row has a reason: {response}"))
+}

@@ -250,7 +250,7 @@ fn a_graph_filter_reacts_to_likes_and_take_downs_gives_reasons_and_can_be_replac
     let score = row["score"].as_f64();
     let share = reasons[0]["contribution"].as_f64();
     assert_eq!(score, share, "the only item in the history must contribute the whole score");
-    let similar = clients[2].get(&format!("/v1/items/{clicked}/similar?n=5")).unwrap().1;
+    let similar = clients[2].get(&format!("/v1/items/{clicked}/similar?n=30")).unwrap().1;
     assert_eq!(
         scored_items(&similar),
         scored_items(&response),

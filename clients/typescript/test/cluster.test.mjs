@@ -83,7 +83,8 @@ describe("with a real node", () => {
     assert.deepEqual(idsOf(await client.recentlyViewed("viewer")), ["tent-1"]);
     assert.equal((await client.unfinished("viewer")).items[0].progress, 0.5);
     assert.equal((await client.becauseYouViewed("viewer")).source_item.item_id, "tent-1");
-    assert.equal((await client.latest()).list, "latest");
+    await client.items.putMany([{ item_id: "tent-1", published: "2020-01-01T00:00:00Z" }]);
+    await eventually(async () => assert.deepEqual(idsOf(await client.latest()), ["tent-1"]));
     await eventually(async () => {
       const lists = [client.popular({ n: 2 }), client.trending({ n: 2, window: "4w" }), client.onboarding({ n: 2 })];
       assert.equal((await Promise.all(lists)).flatMap(idsOf).length, 6);

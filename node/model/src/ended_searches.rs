@@ -169,7 +169,8 @@ fn fit_prior(likelihoods: &BTreeMap<u64, ByLift>) -> ByLift {
     prior
 }
 
-/// Returns the kinds whose search ends with a purchase, most certain first. Each rests on at least `min_users`.
+/// Returns the categories, tags and words of items that buyers stop looking at after a purchase, most certain first.
+/// Each is based on at least `min_users` buyers.
 pub fn find_ended_kinds(buyers: &[BuyerVisits], item_terms: &TermsByItem, min_users: u32) -> Vec<EndedKind> {
     let mut counts = VisitCounts::default();
     for visits in buyers {

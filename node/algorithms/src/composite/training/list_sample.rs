@@ -47,7 +47,7 @@ pub(super) struct ListSample {
     pub(super) orders: Vec<HeldOutOrder>,
     /// For users who began after the cut, the sales that their first list could have been credited with.
     pub(super) new_visitors: Vec<WantedItems>,
-    /// The same for the last users who began before the cut, without their events after it. Oldest first.
+    /// The first sales of the last users who began before the cut, without their events after it. Oldest first.
     pub(super) earlier_visitors: Vec<WantedItems>,
 }
 

@@ -19,7 +19,7 @@ const ZONE_OFFSET_STEP_S: u64 = 15 * 60;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum OwnerKind {
     Guest,
-    /// A guest whose usual id is also that of a session.
+    /// A guest whose order is under `session:order:NUMBER`, because a session already has the id `session:NUMBER`.
     SeparateGuest,
     Visitor,
     Customer,

@@ -215,6 +215,10 @@ fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_brow
         let list = must(client.get(&format!("/v1/users/{user}/buy-again?deadline_ms=10000")));
         Vec::from_iter(list["items"].as_array().unwrap().iter().map(|item| item["id"].as_str().unwrap().to_owned()))
     };
+    let exported = |user: &str| {
+        let export = must(client.get(&format!("/v1/users/{user}/export")));
+        Vec::from_iter(export["events"].as_array().unwrap().iter().map(|event| event["item_id"].clone()))
+    };
     let view = |session: &str| client.ingest(&[json!({ "session_id": session, "item_id": "cap", "type": "view" })]);
     let log_in =
         |user: &str, from: &str| must(client.post(&format!("/v1/users/{user}/merge"), &json!({ "from": from })));
@@ -224,8 +228,10 @@ fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_brow
     shop.import("shop.csv", header, &["1001,,,tent,1,10", "1003,zoe,,mug,1,1"]);
     assert_eq!(bought("zoe"), ["mug"]);
     assert_eq!(bought("session:1001"), [""; 0]);
+    assert_eq!(exported("session:1001"), ["tent"]);
     client.ingest(&[json!({ "session_id": "1001", "item_id": "mug", "type": "purchase" })]).unwrap();
     assert_eq!(bought("session:1001"), ["mug"]);
+    assert_eq!(exported("session:1001"), ["mug"]);
     view("1002").unwrap();
     log_in("ada", "session:1001");
     log_in("ben", "session:1002");
@@ -257,6 +263,38 @@ fn a_guests_order_reaches_no_session_with_its_number_and_no_customer_of_its_brow
     shop.import("shop.csv", header, &["G2,,w,tent,1,400", "G1,cleo,v,tent,1,100"]);
     assert_eq!(shop.items_of("cleo"), ["cap", "mug", "tent"]);
     shop.assert_revenue(1_564.0);
+}
+
+#[test]
+fn a_guests_order_reaches_no_customer_who_orders_in_its_browser_at_the_same_moment() {
+    const BROWSER_COUNT: usize = 60;
+    let shop = Shop::start();
+    for number in 0..BROWSER_COUNT {
+        let visitor = format!("v{number}");
+        shop.cluster
+            .client(0)
+            .ingest(&[json!({ "user_id": format!("publishable:{visitor}"), "item_id": "cap" })])
+            .unwrap();
+        let barrier = Barrier::new(2);
+        std::thread::scope(|scope| {
+            for (user, item) in [("", "tent"), ("ada", "mug")] {
+                let order = json!({
+                    "order_id": format!("{item}{number}"), "user_id": user, "visitor_id": visitor,
+                    "timestamp": shop.ordered_ms, "lines": [{ "item_id": item, "paid": 1 }],
+                });
+                let (client, barrier) = (shop.cluster.client(0), &barrier);
+                scope.spawn(move || {
+                    barrier.wait();
+                    // The guest comes ever later, and so meets each step of the merge.
+                    std::thread::sleep(Duration::from_micros(if user.is_empty() { 250 * number as u64 } else { 0 }));
+                    let send = || client.post("/v1/orders", &json!({ "orders": [order] })).unwrap().0;
+                    poll_until(send, |status| *status == 200);
+                });
+            }
+        });
+    }
+    assert!(!shop.items_of("ada").contains(&"tent".to_owned()));
+    shop.assert_revenue(2.0 * BROWSER_COUNT as f64);
 }
 
 #[test]

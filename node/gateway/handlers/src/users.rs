@@ -351,8 +351,7 @@ impl<'a> UserHandlers<'a> {
                 return Err(Error::invalid("from", message));
             }
             let deadline = self.gateway.write_deadline();
-            EventIngester::new(self.gateway).separate_guest_order(&visitor, deadline).await?;
-            protocol::merge(&ClusterUserShards::new(self.gateway, deadline), &visitor, &account).await
+            EventIngester::new(self.gateway).merge_without_guest_order(&visitor, &account, deadline).await
         };
         self.gateway.admit(Operation::MergeUser, work)
     }

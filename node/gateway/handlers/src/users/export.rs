@@ -6,6 +6,7 @@
 
 use super::UserHandlers;
 use docent_api::operations::Operation;
+use docent_gateway::data::events::EventIngester;
 use docent_gateway::data::list_cursor::ListCursorCodec;
 use docent_gateway::data::merge::ClusterUserShards;
 use docent_gateway::data::merge::protocol::{self, CONCURRENT_OPERATIONS, waiting_for_merge};
@@ -20,6 +21,7 @@ use docent_types::user_export::{StoredUserPage, UserExportPage, UserRecords};
 use docent_types::{Error, ErrorKind, EventId, Result, UserId};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The contents of an export's cursor.
 #[derive(Serialize, Deserialize)]
@@ -42,10 +44,14 @@ impl<'a> UserHandlers<'a> {
             let cursors = ListCursorCodec::new(self.gateway, Operation::ExportUser);
             // Reading may have to finish a merge, so it gets as much time as a write.
             let deadline = self.gateway.write_deadline();
-            let page = match cursor {
+            let mut page = match cursor {
                 None => self.read_first_export_page(&user_id, deadline).await?,
                 Some(cursor) => self.read_later_export_page(&user_id, cursors.decode(&cursor)?, deadline).await?,
             };
+            if let Some((_, foreign)) = EventIngester::new(self.gateway).find_foreign_order(&user_id, deadline).await? {
+                let foreign_ids = BTreeSet::from_iter(foreign.iter().map(|event| &event.event_id));
+                page.events.retain(|event| !foreign_ids.contains(&event.event_id));
+            }
             let identity_hash = page.identity_hash;
             let collection = self.gateway.metadata_view()?.collection;
             let enrollments = page.records.enrollments.iter();

@@ -4,7 +4,9 @@
 //! share a browser, and a session's id may equal an order's number, so either id may become the alias of a stranger's
 //! account.
 
+use super::order_owners::changed_owner_error;
 use super::{EventIngester, IndexedEvents, IndexedResults, fail_all};
+use crate::data::merge::{ClusterUserShards, protocol};
 use crate::data::users::UserAccess;
 use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
@@ -14,6 +16,7 @@ use docent_types::event::Event;
 use docent_types::experiment::DEFAULT_REFUND_TYPES;
 use docent_types::guest::{SEPARATE_GUEST_PREFIX, guest_order_number};
 use docent_types::id::SESSION_USER_PREFIX;
+use docent_types::merge::MergeCounts;
 use docent_types::order::{Extent, Line, Order, OrderChange, OrderTime};
 use docent_types::order_line::{OrderLine, UNKNOWN_PRODUCT_ID};
 use docent_types::order_owner::NamedOrder;
@@ -83,6 +86,20 @@ impl<'a> EventIngester<'a> {
         Ok(())
     }
 
+    /// Fails if one of these orders is a guest's whose owner has become an alias since it was chosen, so that it must
+    /// not be forwarded. A retry chooses another owner.
+    pub(super) fn check_not_diverted<'f>(self, orders: &'f [&Order], deadline: Deadline) -> BoxFuture<'f, Result<()>>
+    where
+        'a: 'f,
+    {
+        Box::pin(async move {
+            let mut diverted = Vec::from_iter(orders.iter().copied().cloned());
+            self.divert_guest_orders(diverted.iter_mut().collect(), deadline).await?;
+            let is_unchanged = orders.iter().zip(&diverted).all(|(order, diverted)| order.owner == diverted.owner);
+            if is_unchanged { Ok(()) } else { Err(changed_owner_error()) }
+        })
+    }
+
     /// Returns each order once, because a second probe in one preview would find the first.
     fn find_guest_orders(self, orders: &[&mut Order]) -> Result<Vec<GuestOrder>> {
         let mut ids = self.gateway.id_translator();
@@ -150,25 +167,54 @@ impl<'a> EventIngester<'a> {
         Ok(IndexedResults::new())
     }
 
-    /// Prepares the merge of a session, by moving away the order of a guest who has the same id. An id that has nothing
-    /// but that order is taken to mean the guest.
+    /// Merges a visitor into an account, without the order of a guest who has the visitor's id.
     ///
     /// # Errors
-    /// Any error from the shards. It is safe to repeat the call.
-    pub fn separate_guest_order(self, visitor: &'a UserId, deadline: Deadline) -> BoxFuture<'a, Result<()>> {
+    /// Those of [`protocol::merge`], and any error from the shards. It is safe to repeat the call.
+    pub fn merge_without_guest_order(
+        self,
+        visitor: &'a UserId,
+        account: &'a UserId,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<MergeCounts>> {
+        Box::pin(async move {
+            if let Some((guest, events)) = self.find_foreign_order(visitor, deadline).await? {
+                self.give_events_to(&events, &guest, deadline).await?;
+            }
+            let check = async {
+                let late_order = self.find_foreign_order(visitor, deadline).await?;
+                late_order.map_or(Ok(()), |_| Err(changed_owner_error()))
+            };
+            protocol::merge_if(&ClusterUserShards::new(self.gateway, deadline), visitor, account, check).await
+        })
+    }
+
+    /// Returns the events of a guest's order that are stored under a session with its number, and the id that the guest
+    /// would have apart from the session. An id that has nothing but that order is taken to mean the guest.
+    ///
+    /// # Errors
+    /// Any error from the shards.
+    pub fn find_foreign_order(
+        self,
+        user_id: &'a UserId,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<Option<(UserId, Vec<Event>)>>> {
         Box::pin(async move {
             let mut ids = self.gateway.id_translator();
-            let plain_id = ids.reveal(IdKind::User, visitor.as_str())?;
-            let Some(number) = plain_id.strip_prefix(SESSION_USER_PREFIX) else { return Ok(()) };
+            let plain_id = ids.reveal(IdKind::User, user_id.as_str())?;
+            let Some(number) = plain_id.strip_prefix(SESSION_USER_PREFIX) else { return Ok(None) };
             let guest = ids.identify_user(&format!("{SEPARATE_GUEST_PREFIX}{number}"));
-            let (Ok(guest), Ok(number)) = (guest, ids.pseudonymize_session_id(number)) else { return Ok(()) };
-            let mut events = self.read_all_events(visitor, deadline).await?;
-            let event_count = events.len();
-            events.retain(|event| stated_number(event) == Some(&*number));
-            if events.is_empty() || events.len() == event_count {
-                return Ok(());
+            let (Ok(guest), Ok(number)) = (guest, ids.pseudonymize_session_id(number)) else { return Ok(None) };
+            let mut events = self.read_all_events(user_id, deadline).await?;
+            let is_of_guest = |event: &Event| {
+                event.order().is_some_and(OrderLine::names_order)
+                    && NamedOrder::from_event(event).is_some_and(|order| *order.name == *number)
+            };
+            if events.iter().all(is_of_guest) {
+                return Ok(None);
             }
-            self.give_events_to(&events, &guest, deadline).await
+            events.retain(|event| stated_number(event) == Some(&*number));
+            Ok((!events.is_empty()).then_some((guest, events)))
         })
     }
 

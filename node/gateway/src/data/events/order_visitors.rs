@@ -15,8 +15,9 @@ use docent_proto::v1;
 use docent_runtime::Deadline;
 use docent_types::api_key::VISITOR_ID_PREFIX;
 use docent_types::order::OrderStatus;
-use docent_types::{DAY_MS, Error, ErrorKind, Result};
+use docent_types::{DAY_MS, Error, ErrorKind, Result, UserId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// An older order does not say who uses its browser now.
 const MAX_ORDER_AGE_MS: i64 = 30 * DAY_MS;
@@ -115,15 +116,21 @@ impl EventIngester<'_> {
         for order in orders {
             own_numbers.extend(self.gateway.id_translator().pseudonymize_session_id(&order.number).ok());
         }
-        let events = self.read_all_events(&visitor_id, deadline).await?;
-        if events.iter().filter_map(stated_number).any(|number| !own_numbers.contains(number)) {
-            return Err(shared_browser_error());
-        }
+        let check_orders = || self.check_only_orders(&visitor_id, &own_numbers, deadline);
+        check_orders().await?;
         let customer = UserAccess::new(self.gateway).read_user(&customer_id, deadline).await?;
         if customer.is_some_and(|customer| customer.consent.collect) {
-            protocol::merge(&ClusterUserShards::new(self.gateway, deadline), &visitor_id, &customer_id).await?;
+            let shards = ClusterUserShards::new(self.gateway, deadline);
+            protocol::merge_if(&shards, &visitor_id, &customer_id, check_orders()).await?;
         }
         Ok(())
+    }
+
+    /// Fails with `Conflict` if the visitor has an order whose number is not among these pseudonyms.
+    async fn check_only_orders(self, visitor: &UserId, numbers: &BTreeSet<Arc<str>>, deadline: Deadline) -> Result<()> {
+        let events = self.read_all_events(visitor, deadline).await?;
+        let has_other_order = events.iter().filter_map(stated_number).any(|number| !numbers.contains(number));
+        if has_other_order { Err(shared_browser_error()) } else { Ok(()) }
     }
 }
 

@@ -75,6 +75,18 @@ pub trait UserShards {
 /// # Errors
 /// `Conflict` or `Overloaded` if the merge is rejected, which leaves no trace. `Unknown` if it may still take effect.
 pub async fn merge(shards: &impl UserShards, visitor: &UserId, account: &UserId) -> Result<MergeCounts> {
+    merge_if(shards, visitor, account, std::future::ready(Ok(()))).await
+}
+
+/// Like [`merge`], but runs `check` once writes to the visitor have stopped, and cancels the merge if it fails.
+///
+/// Another caller who meets the frozen visitor finishes the merge without the check, so make it before the call too.
+pub async fn merge_if(
+    shards: &impl UserShards,
+    visitor: &UserId,
+    account: &UserId,
+    check: impl Future<Output = Result<()>>,
+) -> Result<MergeCounts> {
     if shards.has_shared_id(visitor, account)? {
         let message = "one of the ids is a placeholder or is in the schema's guest_ids; merge only after a log-in";
         return Err(Error::new(ErrorKind::Conflict, message));
@@ -82,7 +94,7 @@ pub async fn merge(shards: &impl UserShards, visitor: &UserId, account: &UserId)
     for _ in 0..MAX_REDIRECTS {
         let link = MergeLink { visitor: visitor.clone(), account: account.clone(), merge_id: shards.unique_number() };
         match send_step(shards, &link, MergeStep::Freeze).await? {
-            UserOutcome::Done => return complete_own_merge(shards, &link).await,
+            UserOutcome::Done => return complete_own_merge(shards, &link, check.await).await,
             UserOutcome::Rejected(error) => return Err(error),
             UserOutcome::Redirected => {}
             _ => return Err(unexpected_outcome()),
@@ -97,18 +109,18 @@ pub async fn merge(shards: &impl UserShards, visitor: &UserId, account: &UserId)
     Err(too_many_redirects())
 }
 
-async fn complete_own_merge(shards: &impl UserShards, link: &MergeLink) -> Result<MergeCounts> {
+async fn complete_own_merge(shards: &impl UserShards, link: &MergeLink, checked: Result<()>) -> Result<MergeCounts> {
     let state = shards.merge_state(&link.visitor).await.map_err(merge_interrupted)?;
     let (profile, enrollments) = match state.visitor {
-        Some(VisitorState::Frozen { link: frozen, profile, enrollments }) if frozen == *link => {
+        Some(VisitorState::Frozen { link: frozen, profile, enrollments }) if frozen == *link && checked.is_ok() => {
             (Some(profile), enrollments)
         }
-        // Another caller has already ended this merge. The account's shard still remembers the outcome.
+        // Without a profile, the account's shard rejects the merge, or remembers how another caller has ended it.
         _ => (None, Vec::new()),
     };
     match complete_merge(shards, link, profile, enrollments).await.map_err(merge_interrupted)? {
         MergeResult::Merged(counts) => Ok(counts),
-        MergeResult::Rejected(error) => Err(error),
+        MergeResult::Rejected(error) => checked.and(Err(error)),
     }
 }
 

@@ -65,11 +65,13 @@ impl EventIngester<'_> {
                 .await?;
 
             let mut merging_users = BTreeSet::new();
+            let mut of_aliases = Vec::new();
             for (index, reply) in replies.into_iter().flatten() {
                 match reply {
                     ShardReply::Decided(Ok(OrderOutcome { refusal: Some(EventOutcome::Alias(link)), .. })) => {
                         let order = Cow::Owned(forward(&shards, orders[index], &link.account)?);
                         forwarded.insert(index);
+                        of_aliases.push(orders[index]);
                         pending.push(RoutedOrder { index, order, link: Some(link) });
                     }
                     ShardReply::Decided(Ok(OrderOutcome { refusal: Some(EventOutcome::MergePending), .. })) => {
@@ -85,6 +87,9 @@ impl EventIngester<'_> {
                         pending.push(direct(index));
                     }
                 }
+            }
+            if !is_dry_run && !of_aliases.is_empty() {
+                self.check_not_diverted(&of_aliases, deadline).await?;
             }
             for user_ids in Vec::from_iter(merging_users).chunks(CONCURRENT_OPERATIONS) {
                 let mut calls = Vec::new();

@@ -87,7 +87,7 @@ async fn inspect_replicas(&self, request: crate::v1::InspectReplicasRequest) -> 
 async fn recover_shard(&self, request: crate::v1::RecoverShardRequest) -> GrpcResult<crate::v1::RecoverShardResponse>;
 async fn create_snapshot(&self, request: crate::v1::CreateSnapshotRequest) -> GrpcResult<crate::v1::Snapshot>;
 async fn release_snapshot(&self, request: crate::v1::Snapshot) -> GrpcResult<crate::v1::ReleaseSnapshotResponse>;
-async fn export_events(&self, request: crate::v1::ExportEventsRequest) -> GrpcResult<GrpcStream<crate::v1::EventPage>>;
+async fn export_events(&self, request: crate::v1::ExportEventsRequest) -> GrpcResult<GrpcStream<Bytes>>;
 async fn export_items(&self, request: crate::v1::ExportRequest) -> GrpcResult<GrpcStream<crate::v1::ItemPage>>;
 async fn export_users(&self, request: crate::v1::ExportRequest) -> GrpcResult<GrpcStream<crate::v1::UserPage>>;
 async fn export_erasures(&self, request: crate::v1::ExportRequest) -> GrpcResult<GrpcStream<crate::v1::ErasurePage>>;
@@ -210,7 +210,7 @@ Some(match path {
 "/docent.v1.Docent/RecoverShard" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.recover_shard(decode_request(bytes)?)))),
 "/docent.v1.Docent/CreateSnapshot" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.create_snapshot(decode_request(bytes)?)))),
 "/docent.v1.Docent/ReleaseSnapshot" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.release_snapshot(decode_request(bytes)?)))),
-"/docent.v1.Docent/ExportEvents" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.export_events(decode_request(bytes)?)))),
+"/docent.v1.Docent/ExportEvents" => GrpcMethod::Streaming(|service, bytes| Ok(std::convert::identity(service.export_events(decode_request(bytes)?)))),
 "/docent.v1.Docent/ExportItems" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.export_items(decode_request(bytes)?)))),
 "/docent.v1.Docent/ExportUsers" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.export_users(decode_request(bytes)?)))),
 "/docent.v1.Docent/ExportErasures" => GrpcMethod::Streaming(|service, bytes| Ok(encode_stream(service.export_erasures(decode_request(bytes)?)))),

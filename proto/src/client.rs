@@ -172,6 +172,11 @@ impl<T> ResponseStream<T> {
     pub async fn message(&mut self) -> Result<Option<T>, Status> {
         self.messages.message().await?.map(self.decode).transpose()
     }
+
+    /// Returns the same messages undecoded, as [`crate::event_page`] reads them.
+    pub fn into_encoded(self) -> ResponseStream<Bytes> {
+        ResponseStream { messages: self.messages, decode: Ok }
+    }
 }
 
 impl<T> Stream for ResponseStream<T> {

@@ -19,6 +19,7 @@ pub mod codec;
 pub mod convert;
 pub mod decoded_size;
 pub mod event_columns;
+pub mod event_page;
 pub mod internal;
 pub mod server;
 

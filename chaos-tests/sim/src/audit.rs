@@ -5,11 +5,13 @@ use crate::identity;
 use crate::member::HostTask;
 use crate::recorder::HistoryRecorder;
 use crate::result_slot::ResultSlot;
+use bytes::Bytes;
 use docent_checker::history::Observation;
 use docent_gateway::Gateway;
-use docent_gateway::data::export::ExportReadPoint;
+use docent_gateway::data::export::{ExportReadPoint, PageStream};
 use docent_handlers::cluster::ClusterHandlers;
 use docent_handlers::exports::ExportHandlers;
+use docent_proto::v1;
 use docent_types::event::Event;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::time::Duration;
@@ -41,8 +43,18 @@ async fn export_all_events(gateway: Gateway) -> ExportResult {
         .export_events(None, ExportReadPoint::OwnSnapshot)
         .await
         .map_err(|error| error.to_string())?;
-    let pages: Vec<Vec<_>> = pages.try_collect().await.map_err(|error| error.to_string())?;
-    pages.into_iter().flatten().map(|event| Event::try_from(event).map_err(|error| error.to_string())).collect()
+    collect_events(pages).await.map_err(|error| error.to_string())
+}
+
+/// Reads an export of events to its end.
+pub(crate) async fn collect_events(mut pages: PageStream<Bytes>) -> docent_types::Result<Vec<Event>> {
+    let mut events = Vec::new();
+    while let Some(page) = pages.try_next().await? {
+        for event in docent_proto::from_bytes::<v1::EventPage>("a page of events", page)?.events {
+            events.push(Event::try_from(event)?);
+        }
+    }
+    Ok(events)
 }
 
 /// Returns a host task that collects the replica digests of every shard.

@@ -126,6 +126,11 @@ fn server_methods(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
                 kind = "Streaming";
                 encode = "encode_stream";
             }
+            // The gateway encodes these pages itself, with `src/event_page.rs`.
+            if method.output().name() == "EventPage" {
+                output = "GrpcStream<Bytes>".to_owned();
+                encode = "std::convert::identity";
+            }
             writeln!(declarations, "async fn {name}(&self, request: {input}) -> GrpcResult<{output}>;")?;
 
             let path = format!("/{}/{}", service.full_name(), method.name());

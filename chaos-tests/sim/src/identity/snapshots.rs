@@ -83,17 +83,14 @@ async fn export(gateway: &Gateway, snapshot: &UserSnapshot) -> SnapshotResult {
         .await?
         .try_concat()
         .await?;
-    let events: Vec<_> = ExportHandlers::new(gateway)
-        .export_events(None, ExportReadPoint::Snapshot(snapshot.clone()))
-        .await?
-        .try_concat()
-        .await?;
+    let pages = ExportHandlers::new(gateway).export_events(None, ExportReadPoint::Snapshot(snapshot.clone())).await?;
+    let events = crate::audit::collect_events(pages).await?;
     let mut contents = SnapshotContents::default();
     for user in users {
         contents.add_user(user);
     }
     for event in events {
-        contents.add_event(&Event::try_from(event)?);
+        contents.add_event(&event);
     }
     Ok(contents)
 }

@@ -24,6 +24,7 @@ use docent_backup::{omissions, scenarios, schedules, schema};
 use docent_client::{ClusterClient, GrpcClient, ResponseStream};
 use docent_ingest::escaping::escape_listed_id;
 use docent_object_storage::Location;
+use docent_proto::event_page::for_each_event;
 use docent_proto::v1;
 use record_writer::{ListFormat, RecordWriter, TableFormat, WrittenCount, choose_format};
 use serde_json::json;
@@ -297,14 +298,27 @@ async fn export_data_files(source: ExportSource<'_>, dir: &Location, format: Nes
 
 /// Writes the records that `to_records` takes from each page, reports progress, and returns their number.
 async fn write_pages<P, R>(
-    mut stream: ResponseStream<P>,
-    mut writer: RecordWriter<'_, R>,
+    stream: ResponseStream<P>,
+    writer: RecordWriter<'_, R>,
     mut to_records: impl FnMut(P) -> Result<Vec<R>>,
+) -> Result<WrittenCount> {
+    write_pages_with(stream, writer, |page, writer| {
+        to_records(page)?.iter().try_for_each(|record| writer.write(record))
+    })
+    .await
+}
+
+/// Like [`write_pages`], where `write_page` passes the records to the writer itself.
+async fn write_pages_with<'w, P, R>(
+    mut stream: ResponseStream<P>,
+    mut writer: RecordWriter<'w, R>,
+    mut write_page: impl FnMut(P, &mut RecordWriter<'w, R>) -> Result<()>,
 ) -> Result<WrittenCount> {
     let mut progress = ProgressReporter::new("exporting", 0);
     let hint = "the output file was not created; run the export again";
     while let Some(page) = next_page(&mut stream).await.map_err(|error| error.with_hint(hint))? {
-        let count = writer.write_all(&to_records(page)?)?;
+        write_page(page, &mut writer)?;
+        let count = writer.written();
         progress.update(count.records, count.to_string());
     }
     writer.finish()
@@ -319,7 +333,8 @@ async fn export_events(source: ExportSource<'_>, format: TableFormat, target: &m
         TableFormat::Csv => event_lines(target, EventFileFormat::Csv)?,
         TableFormat::Parquet => RecordWriter::parquet(target, parquet_tables::event_columns())?,
     };
-    write_pages(stream, writer, |page: v1::EventPage| Ok(page.events)).await
+    write_pages_with(stream.into_encoded(), writer, |page, writer| for_each_event(&page, |event| writer.write(event)))
+        .await
 }
 
 fn event_lines(target: &mut OutputFile, format: EventFileFormat) -> Result<RecordWriter<'_, v1::Event>> {

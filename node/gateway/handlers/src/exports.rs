@@ -6,6 +6,7 @@ mod examples;
 pub use examples::ExportedExamples;
 
 use crate::personal_data::{PersonalPage, without_identifiers};
+use bytes::Bytes;
 use docent_api::operations::Operation;
 use docent_gateway::Gateway;
 use docent_gateway::data::export::{ExportReadPoint, PageStream, ShardExporter, unexpected_page_error};
@@ -24,7 +25,7 @@ use docent_types::store_row::StoreRow;
 use docent_types::upgrade::Feature;
 use docent_types::user::User;
 use docent_types::{Keyspace, Result, UserId, codec};
-use events::EventPresenter;
+use events::{EncodedPage, EventPresenter};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use std::collections::BTreeSet;
@@ -71,7 +72,7 @@ impl<'a> ExportHandlers<'a> {
         if self.gateway.is_pseudonymous() { without_identifiers(pages) } else { pages }
     }
 
-    /// Streams all stored events, or only those of one `import`.
+    /// Streams all stored events, or only those of one `import`, as encoded [`v1::EventPage`]s.
     ///
     /// # Errors
     /// `Overloaded` if too many exports are running. Errors from the shards appear in the stream.
@@ -79,17 +80,19 @@ impl<'a> ExportHandlers<'a> {
         self,
         import: Option<u32>,
         read_point: ExportReadPoint,
-    ) -> BoxFuture<'a, Result<PageStream<Vec<v1::Event>>>> {
+    ) -> BoxFuture<'a, Result<PageStream<Bytes>>> {
         Box::pin(async move {
             let reads_blocks = import.is_none() && self.gateway.newest_metadata().supports(Feature::EventBlocks);
             let kind = if reads_blocks { ExportKind::EventBlocks } else { ExportKind::Events { import } };
             let pages = ShardExporter::new(self.gateway)
                 .export_keyspace(Operation::ExportEvents, Keyspace::Users, kind, read_point)
                 .await?;
-            let mut presenter = EventPresenter::new(self.gateway.id_translator(), self.gateway.current_schema());
-            let presented = pages.map(move |page| presenter.present_page(page?));
-            let events = presented.map_ok(|pages| futures::stream::iter(pages).map(Ok)).try_flatten();
-            Ok(self.for_caller(events.boxed()))
+            let presenter = EventPresenter::new(self.gateway.id_translator(), self.gateway.current_schema());
+            if self.gateway.is_pseudonymous() {
+                let pages = without_identifiers(presenter.present_pages::<Vec<v1::Event>>(pages));
+                return Ok(pages.map_ok(|events| docent_proto::to_bytes(&v1::EventPage { events })).boxed());
+            }
+            Ok(presenter.present_pages::<EncodedPage>(pages).map_ok(|EncodedPage(bytes)| bytes.into()).boxed())
         })
     }
 

@@ -18,6 +18,7 @@ use crate::groups::HandlerGroups;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
+use bytes::Bytes;
 use convert::{decode_list, encode_list, parse_item_id, parse_user_id};
 use docent_api::imports::UndoImportRequest;
 use docent_gateway::Gateway;
@@ -663,12 +664,12 @@ impl Docent for GrpcService {
         to_grpc_response(self.gateway.quality().data_quality().await, convert::encode_data_quality_report)
     }
 
-    async fn export_events(&self, request: v1::ExportEventsRequest) -> GrpcResult<GrpcStream<v1::EventPage>> {
+    async fn export_events(&self, request: v1::ExportEventsRequest) -> GrpcResult<GrpcStream<Bytes>> {
         let read_point = backup::decode_read_point(request.snapshot)?;
         let import = (request.import != 0).then_some(request.import);
         let result =
             self.gateway.with_pseudonyms(request.pseudonymous).exports().export_events(import, read_point).await;
-        to_grpc_stream(result, |events| v1::EventPage { events })
+        to_grpc_stream(result, std::convert::identity)
     }
 
     async fn export_users(&self, request: v1::ExportRequest) -> GrpcResult<GrpcStream<v1::UserPage>> {

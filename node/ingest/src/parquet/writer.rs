@@ -8,7 +8,7 @@ use parquet::basic::{Compression, Type as PhysicalType, ZstdLevel};
 use parquet::column::writer::ColumnWriter;
 use parquet::data_type::ByteArray;
 use parquet::errors::ParquetError;
-use parquet::file::properties::WriterProperties;
+use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::{ColumnPath, Type, TypePtr};
@@ -50,7 +50,7 @@ impl<R> Column<R> {
         Column { name: name.to_owned(), value, is_unique: false }
     }
 
-    /// Marks a column whose values hardly repeat, so that no time is spent on a dictionary for it.
+    /// Marks a column whose values hardly repeat, so that no time is spent on a dictionary or on statistics for it.
     #[must_use]
     pub fn unique(self) -> Column<R> {
         Column { is_unique: true, ..self }
@@ -209,7 +209,10 @@ impl<'a, R> ParquetWriter<'a, R> {
         let fields = columns.iter().map(Column::schema_field).collect::<Result<_, _>>().map_err(to_io_error)?;
         let mut properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default()));
         for column in columns.iter().filter(|column| column.is_unique) {
-            properties = properties.set_column_dictionary_enabled(ColumnPath::from(column.name.as_str()), false);
+            let path = ColumnPath::from(column.name.as_str());
+            properties = properties
+                .set_column_dictionary_enabled(path.clone(), false)
+                .set_column_statistics_enabled(path, EnabledStatistics::None);
         }
         let schema = Type::group_type_builder("docent").with_fields(fields).build().map_err(to_io_error)?;
         let writer = SerializedFileWriter::new(out, schema.into(), properties.build().into()).map_err(to_io_error)?;

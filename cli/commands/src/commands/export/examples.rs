@@ -65,12 +65,12 @@ pub(super) async fn export(
     let mut progress = ProgressReporter::new("exporting", 100);
     let mut omitted_groups = 0;
     loop {
-        let mut rows = Vec::new();
         for group in page.groups.into_iter().map(Arc::new) {
-            rows.extend((0..group.item_ids.len()).map(|index| ExampleRow { group: group.clone(), index }));
+            for index in 0..group.item_ids.len() {
+                writer.write(&ExampleRow { group: group.clone(), index })?;
+            }
         }
-        let count = writer.write_all(&rows)?;
-        progress.update((100.0 * page.progress) as u64, count.to_string());
+        progress.update((100.0 * page.progress) as u64, writer.written().to_string());
         omitted_groups += u64::from(page.omitted_groups);
         if page.next_cursor.is_empty() {
             break;

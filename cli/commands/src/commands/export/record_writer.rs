@@ -137,15 +137,19 @@ impl<'a, R> RecordWriter<'a, R> {
         Ok(RecordWriter { encoder, output_name, written: WrittenCount { records: 0, unit: "row" } })
     }
 
-    /// Writes the records and returns the number of all records so far.
-    pub(super) fn write_all(&mut self, records: &[R]) -> Result<WrittenCount> {
+    pub(super) fn write(&mut self, record: &R) -> Result<()> {
         let written = match &mut self.encoder {
-            RecordEncoder::Lines { out, encode } => records.iter().try_for_each(|record| encode(*out, record)),
-            RecordEncoder::Parquet(writer) => records.iter().try_for_each(|record| writer.write(record)),
+            RecordEncoder::Lines { out, encode } => encode(*out, record),
+            RecordEncoder::Parquet(writer) => writer.write(record),
         };
         written.map_err(|error| self.output_name.write_error(&error))?;
-        self.written.records += records.len() as u64;
-        Ok(self.written)
+        self.written.records += 1;
+        Ok(())
+    }
+
+    /// Returns the number of records so far.
+    pub(super) fn written(&self) -> WrittenCount {
+        self.written
     }
 
     /// Ends the encoding. The output itself still has to be finished.

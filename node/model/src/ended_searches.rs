@@ -42,7 +42,7 @@ pub type TermsByItem = BTreeMap<u64, Vec<u64>>;
 
 /// A kind of item that its buyers do not look for again. Models store this layout.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct EndedKind {
+pub struct OneTimePurchaseKind {
     /// The hash of the term.
     pub term: u64,
     /// Above 0 and at most 1.
@@ -51,7 +51,7 @@ pub struct EndedKind {
     pub items: Vec<u64>,
 }
 
-impl EndedKind {
+impl OneTimePurchaseKind {
     /// Returns true if the certainty is within its range and the items are in order.
     pub fn is_valid(&self) -> bool {
         (0.0..=1.0).contains(&self.certainty) && self.items.is_sorted()
@@ -171,7 +171,11 @@ fn fit_prior(likelihoods: &BTreeMap<u64, ByLift>) -> ByLift {
 
 /// Returns the categories, tags and words of items that buyers stop looking at after a purchase, most certain first.
 /// Each is based on at least `min_users` buyers.
-pub fn find_ended_kinds(buyers: &[BuyerVisits], item_terms: &TermsByItem, min_users: u32) -> Vec<EndedKind> {
+pub fn find_one_time_kinds(
+    buyers: &[BuyerVisits],
+    item_terms: &TermsByItem,
+    min_users: u32,
+) -> Vec<OneTimePurchaseKind> {
     let mut counts = VisitCounts::default();
     for visits in buyers {
         counts.add_buyer(visits, item_terms);
@@ -187,7 +191,11 @@ pub fn find_ended_kinds(buyers: &[BuyerVisits], item_terms: &TermsByItem, min_us
     let mut kinds = Vec::new();
     for (term, probability) in probabilities.into_iter().take(MAX_KINDS) {
         let items = item_terms.iter().filter(|(_, terms)| terms.contains(&term)).map(|(item, _)| *item).collect();
-        kinds.push(EndedKind { term, certainty: ((probability - from) / (to - from)).min(1.0) as f32, items });
+        kinds.push(OneTimePurchaseKind {
+            term,
+            certainty: ((probability - from) / (to - from)).min(1.0) as f32,
+            items,
+        });
     }
     kinds
 }
@@ -208,7 +216,7 @@ mod tests {
     fn ended(kind_count: u64, buyers_per_kind: u64, shop: fn(u64) -> BuyerVisits) -> Vec<u64> {
         let item_terms = (0..1_000).map(|item| (item, vec![item / 10])).collect();
         let buyers = Vec::from_iter((0..kind_count * buyers_per_kind).map(|buyer| shop(buyer % kind_count)));
-        let kinds = find_ended_kinds(&buyers, &item_terms, 1);
+        let kinds = find_one_time_kinds(&buyers, &item_terms, 1);
         assert!(kinds.iter().all(|kind| kind.is_valid() && kind.items.len() == 10));
         kinds.into_iter().map(|kind| kind.term).collect()
     }

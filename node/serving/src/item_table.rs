@@ -23,7 +23,7 @@ pub use shard::ItemShardHandle;
 use crate::availability::AvailabilityTracker;
 use crate::filter_evaluator::{EvaluatedFilter, FilterEvaluator};
 use crate::index::ModelIndex;
-use crate::popularity::{ItemStatus, PopularityIndex, ShortMemory};
+use crate::popularity::{ItemStatus, PopularityDecay, PopularityIndex};
 use crate::received_counts::ReceivedCounts;
 use crate::search_cache::SearchCache;
 use crate::slot_set::{SlotSet, virtual_worker};
@@ -283,7 +283,7 @@ impl ItemTable {
     }
 
     /// Sets how much more the latest likes count for popularity, as the job of the live version has chosen it.
-    pub fn set_short_memory(&self, memory: Option<ShortMemory>) {
+    pub fn set_short_memory(&self, memory: Option<PopularityDecay>) {
         let has_changed = self.popularity.write().set_short_memory(memory);
         if has_changed {
             self.search_cache.invalidate();

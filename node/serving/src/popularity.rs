@@ -20,7 +20,7 @@ mod short_memory;
 mod stores;
 
 pub(crate) use clicks::RatedItem;
-pub use short_memory::ShortMemory;
+pub use short_memory::PopularityDecay;
 
 use crate::algorithm::LikeBucket;
 use crate::bursts;
@@ -103,7 +103,7 @@ pub struct PopularityIndex {
 struct ScoreRules {
     traffic: TrafficRatios,
     conversion: Option<ConversionPrior>,
-    short_memory: Option<ShortMemory>,
+    short_memory: Option<PopularityDecay>,
     /// See [`PopularityIndex::set_anonymity_threshold`].
     anonymity_threshold: u32,
 }
@@ -561,7 +561,7 @@ impl PopularityIndex {
     }
 
     /// Sets how much more the latest likes count without a window. Returns true if that has changed.
-    pub(crate) fn set_short_memory(&mut self, memory: Option<ShortMemory>) -> bool {
+    pub(crate) fn set_short_memory(&mut self, memory: Option<PopularityDecay>) -> bool {
         if self.rules.short_memory == memory {
             return false;
         }
@@ -1079,7 +1079,7 @@ mod tests {
         let mut popularity = popularity(&[("back", &back), ("other", &steady(2, 0..100)), ("sold out", &sold_out)]);
         popularity.add_catalog_counts(&popularity_counts(&steady(50, 0..100)));
         for hours in [0, 24, 216] {
-            popularity.set_short_memory(ShortMemory::from_half_life(hours));
+            popularity.set_short_memory(PopularityDecay::from_half_life(hours));
             assert_eq!(top(&popularity, 3, PopularityFilter::default()), ["back", "other", "sold out"], "{hours} h");
         }
     }
@@ -1094,7 +1094,7 @@ mod tests {
         ]);
         let slow_score = popularity.score(&id("steady"));
         assert_eq!(top(&popularity, 4, PopularityFilter::default()), ["steady", "last week", "today", "one fan"]);
-        popularity.set_short_memory(ShortMemory::from_half_life(24));
+        popularity.set_short_memory(PopularityDecay::from_half_life(24));
         assert_eq!(top(&popularity, 4, PopularityFilter::default()), ["steady", "today", "last week", "one fan"]);
         assert!((0.7..1.3).contains(&(popularity.score(&id("steady")) / slow_score)));
         popularity.set_time(noon_ms(TODAY + 300));
@@ -1104,7 +1104,7 @@ mod tests {
     #[test]
     fn a_replica_that_starts_later_in_the_day_has_the_same_scores_under_a_short_memory() {
         let evening_ms = noon_ms(TODAY) + 8 * docent_types::HOUR_MS;
-        let memory = ShortMemory::from_half_life(8);
+        let memory = PopularityDecay::from_half_life(8);
         let [mut early, mut late] = [(); 2].map(|()| popularity(&[("a", &[(TODAY, 5, 0)])]));
         early.set_short_memory(memory);
         early.set_time(evening_ms);

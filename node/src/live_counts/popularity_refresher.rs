@@ -9,7 +9,7 @@ use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{Clock, Deadline};
 use docent_serving::item_table::ItemTable;
-use docent_serving::popularity::ShortMemory;
+use docent_serving::popularity::PopularityDecay;
 use docent_serving::shard_popularity::{ShardPopularity, may_be_truncated};
 use docent_types::collection::CollectionState;
 use docent_types::command::ItemCommand;
@@ -122,7 +122,7 @@ impl PopularityRefresher {
         table.set_anonymity_threshold(collection.schema.anonymity_threshold);
         let live = collection.live_model();
         let half_life_hours = live.and_then(|model| model.metrics.get(POPULARITY_HALF_LIFE));
-        table.set_short_memory(half_life_hours.and_then(|hours| ShortMemory::from_half_life(*hours as u16)));
+        table.set_short_memory(half_life_hours.and_then(|hours| PopularityDecay::from_half_life(*hours as u16)));
         let handover = RetiredCountSources::new(&collection, table);
         let user_shards = collection.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id);
         let fetches = user_shards

@@ -5,7 +5,7 @@ use super::query::LikedItem;
 use crate::channels::{ChannelScores, CompositeQuery, PreferredTerms};
 use crate::items::ItemEntry;
 use docent_model::content::SparseVector;
-use docent_model::ended_searches::EndedKind;
+use docent_model::ended_searches::OneTimePurchaseKind;
 use docent_model::term_priors::strongest_match;
 use docent_scoring::terms::cold_start::MAX_FEW_LIKES;
 use docent_scoring::terms::shared_term::ESTABLISHED_HISTORY_LEN;
@@ -54,10 +54,10 @@ impl ModelParameters {
     }
 
     fn ended_search(&self, query: &CompositeQuery, item: &ItemEntry) -> f32 {
-        if self.ended_kinds.is_empty() {
+        if self.one_time_kinds.is_empty() {
             return 0.0;
         }
-        let kinds = item.terms.iter().filter_map(|(term, _)| self.ended_kinds.get(term));
+        let kinds = item.terms.iter().filter_map(|(term, _)| self.one_time_kinds.get(term));
         kinds.filter(|kind| is_search_over(query, kind)).map(|kind| kind.certainty).fold(0.0, f32::max)
     }
 
@@ -70,7 +70,7 @@ impl ModelParameters {
 }
 
 /// Returns true if the user's newest item of a kind is one that they bought. Looking at another one reopens the search.
-fn is_search_over(query: &CompositeQuery, kind: &EndedKind) -> bool {
+fn is_search_over(query: &CompositeQuery, kind: &OneTimePurchaseKind) -> bool {
     let own_items = query.own_fingerprints().iter().zip(&query.past_likes);
     let of_kind = own_items.filter(|(item, _)| kind.items.binary_search(item).is_ok()).map(|(_, past)| past);
     of_kind.min_by_key(|past| (past.likes_since, !past.is_purchased)).is_some_and(|past| past.is_purchased)

@@ -20,7 +20,7 @@ use crate::channels::{CatalogStatistics, Channel, SearchLimits};
 use crate::part::{ChannelSections, GlobalPart, PartFormatError, algorithm_code, decode_exact};
 use crate::ranker::{ModelFeatures, ModelRanker, StoredRanker};
 use bytes::Bytes;
-use docent_model::ended_searches::EndedKind;
+use docent_model::ended_searches::OneTimePurchaseKind;
 use docent_model::priors::ContextPrior;
 use docent_model::ratings::RatingModel;
 use docent_model::term_priors::TermPriors;
@@ -160,8 +160,8 @@ impl CompositeGlobal {
     }
 
     /// Returns the kinds in the section of the repeats channel, by the numbers of their terms.
-    fn ended_kinds(&self) -> Result<BTreeMap<u32, EndedKind>, PartFormatError> {
-        let is_valid = |kinds: &Vec<EndedKind>| kinds.iter().all(EndedKind::is_valid);
+    fn one_time_kinds(&self) -> Result<BTreeMap<u32, OneTimePurchaseKind>, PartFormatError> {
+        let is_valid = |kinds: &Vec<OneTimePurchaseKind>| kinds.iter().all(OneTimePurchaseKind::is_valid);
         let kinds = self.optional_section(RepeatsChannel.name(), is_valid)?.unwrap_or_default();
         let vocabulary = &self.statistics.vocabulary;
         let known = kinds.into_iter().filter(|kind| vocabulary.contains(kind.term));
@@ -218,7 +218,7 @@ pub struct ModelParameters {
     /// `None` for a model that uses only ids.
     pub(super) term_priors: Option<TermPriors>,
     /// The kinds of items for which a purchase ends the search, by the numbers of their terms.
-    pub(super) ended_kinds: BTreeMap<u32, EndedKind>,
+    pub(super) one_time_kinds: BTreeMap<u32, OneTimePurchaseKind>,
     /// `None` for a blend with softmax, whose ranker scores similar items.
     pub(super) similarity: Option<SimilarityScorer>,
 }
@@ -251,7 +251,7 @@ impl ModelParameters {
             sequence: global.sequence_parameters()?.as_ref().map(SequenceModel::new).transpose()?,
             imported: global.channels.non_empty(ImportedChannel.name()).map(ImportedParameters::decode).transpose()?,
             term_priors: global.optional_section(PopularChannel.name(), TermPriors::is_valid)?,
-            ended_kinds: global.ended_kinds()?,
+            one_time_kinds: global.one_time_kinds()?,
             similarity: global.similarity_scorer()?,
             statistics: Arc::new(global.statistics),
             search_limits: global.search_limits,

@@ -29,14 +29,14 @@ const RECOMMEND_DEADLINE_MS: u32 = 30_000;
 pub struct RecommendationPage {
     /// The model version that ranked the items.
     pub version: u64,
-    pub users: Vec<UserList>,
+    pub users: Vec<UserRecommendations>,
     /// The first few distinct warnings about the lists, including those of users who were skipped.
     pub warnings: Vec<String>,
 }
 
 /// One user's list in an export of recommendations.
 #[derive(Clone, Debug, PartialEq)]
-pub struct UserList {
+pub struct UserRecommendations {
     pub user_id: UserId,
     /// Best first.
     pub item_ids: Vec<ItemId>,
@@ -49,7 +49,7 @@ pub struct UserList {
 /// What an export has found for one user.
 struct ExportedList {
     /// `None` if the user is skipped.
-    list: Option<UserList>,
+    list: Option<UserRecommendations>,
     warnings: Vec<String>,
 }
 
@@ -150,7 +150,7 @@ impl<'a> RecommendHandlers<'a> {
             return Ok(ExportedList { list: None, warnings: response.warnings });
         }
 
-        let mut list = UserList {
+        let mut list = UserRecommendations {
             user_id: self.gateway.id_translator().present_user_id(&user_id)?,
             item_ids: response.items.iter().map(|item| item.item_id.clone()).collect(),
             titles: Vec::new(),

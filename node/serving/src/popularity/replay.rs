@@ -1,6 +1,6 @@
 //! Ranks items by popularity as it was at an earlier moment, so that a training job can measure that list.
 
-use super::{PopularityEntry, PopularityIndex, ScoreRules, ShortMemory};
+use super::{PopularityDecay, PopularityEntry, PopularityIndex, ScoreRules};
 use docent_feedback::popularity_counts::{BucketLayout, GoalSignal, PopularityCounts, TimedFeedback, UserItemSignal};
 use docent_types::burst::HistoryDepth;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ pub fn rank_likes(
     goals: &[ReplayedLike],
     now_ms: i64,
     anonymity_threshold: u32,
-    memories: &[Option<ShortMemory>],
+    memories: &[Option<PopularityDecay>],
 ) -> Vec<Vec<u64>> {
     let layout = BucketLayout::at(now_ms);
     let mut catalog = PopularityCounts::default();

@@ -15,14 +15,14 @@ const RECENT_HALF_LIVES: i32 = 4;
 
 /// An exponential decay of likes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShortMemory {
+pub struct PopularityDecay {
     half_life_hours: NonZeroU16,
 }
 
-impl ShortMemory {
+impl PopularityDecay {
     /// Returns `None` for a half-life of 0.
-    pub fn from_half_life(hours: u16) -> Option<ShortMemory> {
-        NonZeroU16::new(hours).map(|half_life_hours| ShortMemory { half_life_hours })
+    pub fn from_half_life(hours: u16) -> Option<PopularityDecay> {
+        NonZeroU16::new(hours).map(|half_life_hours| PopularityDecay { half_life_hours })
     }
 
     fn half_life_periods(self) -> i32 {

@@ -6,7 +6,7 @@ use crate::events::{EventEditor, EventSlot, Placement};
 use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{BrowserUsage, UserRecord, decode, encode};
 use crate::state::view::Transaction;
-use crate::users::append_command::{AppendedEvent, Dating};
+use crate::users::append_command::{AppendedEvent, TimestampSource};
 use crate::users::erasure::UserErasures;
 use crate::users::impressions::{ReportOutcome, add_impressions};
 use crate::users::order_lines::LineState;
@@ -241,7 +241,7 @@ impl<'a> UserAppend<'_, 'a> {
     /// Returns true if an erasure, a deletion or the removal of its line rejects the event.
     fn was_deleted(&mut self, event: &AppendedEvent<'a>, line: Option<LineState>) -> Result<bool> {
         let record = &event.record;
-        let is_from_source = event.dating == Dating::Row || line.is_some();
+        let is_from_source = event.dating == TimestampSource::Row || line.is_some();
         let happened_ms = if is_from_source { record.source_time_ms() } else { record.timestamp_ms };
         let deleted = &self.user.deleted_events;
         Ok(self.erasures.covers(record.event_id, happened_ms)
@@ -269,7 +269,7 @@ impl<'a> UserAppend<'_, 'a> {
     }
 
     /// Stores the new items of a list.
-    fn store_impressions(&mut self, report: &EventRecord<'a>, dating: Dating) -> Result<EventOutcome> {
+    fn store_impressions(&mut self, report: &EventRecord<'a>, dating: TimestampSource) -> Result<EventOutcome> {
         let mut impressions = report.impressions();
         let was_deleted = |seen: &Impression<&'a str>| {
             self.shard.repeats_deleted_event(&self.user.deleted_events, &report.with_impression(seen), dating)

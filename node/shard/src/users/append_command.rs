@@ -8,7 +8,7 @@ use docent_types::{Result, UserId};
 
 /// Where an event's time comes from. That decides whether it can be told from a repetition of an older event.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Dating {
+pub(crate) enum TimestampSource {
     /// The gateway dated it, and gives each retry a later time.
     Arrival,
     /// Its client did.
@@ -25,7 +25,7 @@ pub(crate) enum Dating {
 pub(crate) struct AppendedEvent<'a> {
     pub(crate) user_id: &'a UserId,
     pub(crate) record: EventRecord<'a>,
-    pub(crate) dating: Dating,
+    pub(crate) dating: TimestampSource,
     pub(crate) comparison: Comparison,
     /// The import that a stored event with this id is to list among its later ones.
     pub(crate) noted_import: Option<u32>,
@@ -51,13 +51,13 @@ pub(crate) fn with_appended_events<T>(
     read(events, *policy).map(Some)
 }
 
-fn dating(record: &EventRecord<'_>, policy: AppendPolicy) -> Dating {
+fn dating(record: &EventRecord<'_>, policy: AppendPolicy) -> TimestampSource {
     match policy {
-        AppendPolicy::FromExport => Dating::Copy,
-        AppendPolicy::Replace if record.order().is_some_and(|line| line.revision.is_some()) => Dating::Copy,
+        AppendPolicy::FromExport => TimestampSource::Copy,
+        AppendPolicy::Replace if record.order().is_some_and(|line| line.revision.is_some()) => TimestampSource::Copy,
         // Imports and connectors always ask to replace, and fill in missing times themselves.
-        AppendPolicy::Replace if record.origin.is_undated || !record.origin.is_dated_on_arrival => Dating::Row,
-        _ if record.origin.is_dated_on_arrival => Dating::Arrival,
-        _ => Dating::Client,
+        AppendPolicy::Replace if record.origin.is_undated || !record.origin.is_dated_on_arrival => TimestampSource::Row,
+        _ if record.origin.is_dated_on_arrival => TimestampSource::Arrival,
+        _ => TimestampSource::Client,
     }
 }

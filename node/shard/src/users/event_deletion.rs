@@ -8,7 +8,7 @@ use crate::events::UserEvents;
 use crate::layout::key::RecordKind;
 use crate::layout::record::{DeletedEvent, UserRecord, encode};
 use crate::state::view::{StateView, Transaction};
-use crate::users::append_command::{AppendedEvent, Dating};
+use crate::users::append_command::{AppendedEvent, TimestampSource};
 use crate::users::impressions::{EventLocation, delete_located};
 use crate::users::order_lines::LineState;
 use crate::users::orders::settled_number;
@@ -98,7 +98,7 @@ impl UserShard {
         &self,
         deleted: &[DeletedEvent],
         event: &EventRecord<'_>,
-        dating: Dating,
+        dating: TimestampSource,
     ) -> bool {
         // The impressions of a list are checked one by one.
         if deleted.is_empty() || event.is_list() {
@@ -107,9 +107,9 @@ impl UserShard {
         let id_hash = self.erasure_hasher.event_hash(event.event_id);
         let content_hash = self.content_hash(event.event_id, event.item_id, event.event_type, event.value);
         let has_own_time = match dating {
-            Dating::Client => true,
-            Dating::Row => event.source_time_ms() > 0,
-            Dating::Arrival | Dating::Unknown | Dating::Copy => false,
+            TimestampSource::Client => true,
+            TimestampSource::Row => event.source_time_ms() > 0,
+            TimestampSource::Arrival | TimestampSource::Unknown | TimestampSource::Copy => false,
         };
         let mut marks = deleted.iter().filter(|mark| mark.id_hash == id_hash && mark.content_hash == content_hash);
         marks.any(|mark| !has_own_time || event.timestamp_ms <= mark.deleted_ms)
@@ -120,7 +120,7 @@ impl UserShard {
     /// because a similar one that the person has kept must still get its corrections.
     pub(crate) fn matches_deleted_row(&self, user: &UserRecord, appended: &AppendedEvent<'_>) -> bool {
         let event = &appended.record;
-        let is_from_source = matches!(appended.dating, Dating::Row | Dating::Copy);
+        let is_from_source = matches!(appended.dating, TimestampSource::Row | TimestampSource::Copy);
         if !is_from_source || user.deleted_events.is_empty() || packed_record_id(event.event_id).is_some() {
             return false;
         }

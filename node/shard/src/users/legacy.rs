@@ -1,6 +1,6 @@
 //! Reads the appends of format 35, so that they keep their exact effect, and converts its order lines.
 
-use crate::users::append_command::{AppendedEvent, Dating};
+use crate::users::append_command::{AppendedEvent, TimestampSource};
 use docent_types::append::AppendPolicy;
 use docent_types::command::UserCommand;
 use docent_types::event_record::EventRecord;
@@ -18,11 +18,11 @@ pub(crate) fn appended_events(command: &UserCommand) -> Option<(Vec<AppendedEven
     let appended = events.iter().map(|event| {
         let mut record = EventRecord::from(event);
         let dating = match received_ms {
-            None => Dating::Copy,
-            Some(SOURCE_APPEND_RECEIVED_MS) => Dating::Row,
-            Some(SHARED_APPEND_RECEIVED_MS) => Dating::Unknown,
-            Some(received_ms) if received_ms == event.timestamp_ms => Dating::Arrival,
-            Some(_) => Dating::Client,
+            None => TimestampSource::Copy,
+            Some(SOURCE_APPEND_RECEIVED_MS) => TimestampSource::Row,
+            Some(SHARED_APPEND_RECEIVED_MS) => TimestampSource::Unknown,
+            Some(received_ms) if received_ms == event.timestamp_ms => TimestampSource::Arrival,
+            Some(_) => TimestampSource::Client,
         };
         let comparison = take_comparison(&mut record);
         let noted_import = event.origin.later_imports.as_slice().first().copied();

@@ -2,7 +2,7 @@
 
 use crate::layout::record::UserRecord;
 use crate::state::view::StateView;
-use crate::users::append_command::{AppendedEvent, Dating};
+use crate::users::append_command::{AppendedEvent, TimestampSource};
 use crate::users::state_machine::UserShard;
 use docent_types::opt_out_periods::OptOutPeriods;
 use docent_types::user::Consent;
@@ -27,7 +27,7 @@ impl UserRecord {
             return true;
         }
         // An event that its gateway has dated happens now, even if the opt-in had a clock that is ahead of that one.
-        if self.opt_out_periods.is_empty() || event.dating == Dating::Arrival {
+        if self.opt_out_periods.is_empty() || event.dating == TimestampSource::Arrival {
             return false;
         }
         self.opt_out_periods.may_include(event.record.source_time_ms())

@@ -41,7 +41,7 @@ pub(crate) type TimedLikes = Vec<(u64, i64)>;
 
 /// What a sample of users shows about the role of time.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TimeOnOffer {
+pub(crate) struct CatalogTurnover {
     /// How many times closer together an item's likes are than they would be if all items were always on offer.
     pub(crate) turnover: f64,
     /// The share of the fans of consecutive likes that any item of that moment has too, from 0 to 1.
@@ -68,9 +68,9 @@ struct ItemLikes {
     positions: Vec<usize>,
 }
 
-impl TimeOnOffer {
+impl CatalogTurnover {
     /// Returns `None` if the users have too little in common. The result depends only on `users` and their order.
-    pub(crate) fn measure(users: &[TimedLikes]) -> Option<TimeOnOffer> {
+    pub(crate) fn measure(users: &[TimedLikes]) -> Option<CatalogTurnover> {
         let mut likes = Vec::new();
         let mut items: HashMap<u64, ItemLikes> = HashMap::new();
         for (user, history) in (0..).zip(users) {
@@ -125,7 +125,7 @@ impl TimeOnOffer {
         // Likes that spread evenly over a period have a quarter of their gaps within an eighth of it. The longer gaps
         // would mostly be those of the items that stay.
         let offer_ms = gaps_ms[gaps_ms.len() / 4].saturating_mul(4).max(HOUR_MS as u64);
-        Some(TimeOnOffer {
+        Some(CatalogTurnover {
             turnover: MEDIAN_RANDOM_DISTANCE / median_distance,
             chance_share: (chance_sum / actual_sum).min(1.0),
             offer_days: offer_ms as f64 / DAY_MS as f64,
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     /// In each of 40 weeks, 30 visitors like three items. `choose` gets the week, the visitor and a random number.
-    fn measure(choose: fn(usize, usize, usize) -> usize) -> TimeOnOffer {
+    fn measure(choose: fn(usize, usize, usize) -> usize) -> CatalogTurnover {
         let mut users = Vec::new();
         for user in 0..1_200 {
             let mut likes = TimedLikes::new();
@@ -214,7 +214,7 @@ mod tests {
             }
             users.push(likes);
         }
-        TimeOnOffer::measure(&users).unwrap()
+        CatalogTurnover::measure(&users).unwrap()
     }
 
     #[test]
@@ -237,8 +237,8 @@ mod tests {
     #[test]
     fn nothing_is_discounted_where_items_stay_on_offer_or_likes_are_few() {
         assert_eq!(measure(|_, _, random| random % 40).discount(), None);
-        assert!(TimeOnOffer::measure(&[vec![(1, 0), (2, 1)], vec![(1, 2), (2, 3)]]).is_none());
-        assert!(TimeOnOffer::measure(&[]).is_none());
+        assert!(CatalogTurnover::measure(&[vec![(1, 0), (2, 1)], vec![(1, 2), (2, 3)]]).is_none());
+        assert!(CatalogTurnover::measure(&[]).is_none());
         assert_eq!(ChanceDiscount::default().pair_factor(Some(0), Some(0)), 1.0);
     }
 }

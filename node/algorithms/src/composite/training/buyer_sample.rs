@@ -2,7 +2,7 @@
 
 use super::timeline::TimelineView;
 use crate::channels::EventTypeTable;
-use docent_model::ended_searches::{BuyerLike, BuyerVisits, EndedKind};
+use docent_model::ended_searches::{BuyerLike, BuyerVisits, OneTimePurchaseKind};
 use docent_placement::hash::fingerprint;
 use docent_train::message::AlgorithmMessage;
 use serde::{Deserialize, Serialize};
@@ -15,12 +15,12 @@ const MAX_EVENTS: usize = 64;
 
 /// The chief worker's response once it has read the samples of orders and of buyers.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct OrderFindings {
+pub(super) struct OrderSampleReport {
     pub(super) metrics: BTreeMap<String, f64>,
-    pub(super) ended_kinds: Vec<EndedKind>,
+    pub(super) one_time_kinds: Vec<OneTimePurchaseKind>,
 }
 
-impl AlgorithmMessage for OrderFindings {
+impl AlgorithmMessage for OrderSampleReport {
     const KIND: &'static str = "order findings";
 }
 

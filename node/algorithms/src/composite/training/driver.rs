@@ -6,7 +6,7 @@
 //!
 //! Without likes the trained channels are empty, the ranker keeps its default weights, and content decides alone.
 
-use super::buyer_sample::OrderFindings;
+use super::buyer_sample::OrderSampleReport;
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use super::statistics::VOCABULARY_ITEMS_METRIC;
 use crate::channels::Channel;
@@ -98,7 +98,7 @@ pub(in crate::composite) async fn run_job(
             // In a small shop, nearly all visits that follow a purchase were held out until now.
             if job.evaluation_results.metrics.contains_key(SAMPLED_ORDERS_METRIC) {
                 let findings = read_orders(job, refitted.last.input.key).await?;
-                set_ended_kinds(job, &mut refitted, &findings);
+                set_one_time_kinds(job, &mut refitted, &findings);
             }
             refitted
         }
@@ -139,19 +139,19 @@ async fn finish_incremental_job(job: &mut JobContext<'_>, channels: TrainedChann
 
 /// Looks for ancillary items, so that the evaluation leaves them out as serving will, and for the purchases that
 /// end a search.
-async fn read_orders(job: &mut JobContext<'_>, key: SessionKey) -> Result<OrderFindings, TrainError> {
+async fn read_orders(job: &mut JobContext<'_>, key: SessionKey) -> Result<OrderSampleReport, TrainError> {
     job.exchange(&job.plan.assignment.user_nodes(), &CompositeRequest::SampleOrders.to_request(key)).await?;
     call_chief(job, key, CompositeRequest::FindAncillaryItems).await
 }
 
 /// Stores the kinds whose search ends with a purchase in the section of the repeats channel, and reports their number.
-fn set_ended_kinds(job: &mut JobContext<'_>, channels: &mut TrainedChannels, findings: &OrderFindings) {
+fn set_one_time_kinds(job: &mut JobContext<'_>, channels: &mut TrainedChannels, findings: &OrderSampleReport) {
     let metrics = &mut job.evaluation_results.metrics;
-    if findings.ended_kinds.is_empty() {
+    if findings.one_time_kinds.is_empty() {
         metrics.remove(ENDED_SEARCH_KINDS);
     } else {
-        metrics.insert(ENDED_SEARCH_KINDS.to_owned(), findings.ended_kinds.len() as f64);
-        channels.sections.insert(RepeatsChannel.name(), wire::encode(&findings.ended_kinds).into());
+        metrics.insert(ENDED_SEARCH_KINDS.to_owned(), findings.one_time_kinds.len() as f64);
+        channels.sections.insert(RepeatsChannel.name(), wire::encode(&findings.one_time_kinds).into());
     }
 }
 
@@ -317,7 +317,7 @@ async fn fit_and_evaluate(
     // The following steps take long, so their start is reported as well as their end.
     job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
     let findings = read_orders(job, key).await?;
-    set_ended_kinds(job, channels, &findings);
+    set_one_time_kinds(job, channels, &findings);
     job.evaluation_results.metrics.extend(findings.metrics);
     let trained = &channels.last;
     build_global_part(job, channels, None).await?;

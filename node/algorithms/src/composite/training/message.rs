@@ -59,7 +59,7 @@ pub enum CompositeRequest {
     DropSequenceParts,
     /// Asks a user worker to build [`CompositeBlob::OrderSample`].
     SampleOrders,
-    /// Asks the chief worker to look for ancillary items and ended searches. The response is `OrderFindings`.
+    /// Asks the chief worker to look for ancillary items and ended searches. The response is `OrderSampleReport`.
     FindAncillaryItems,
     /// Asks the chief worker to fit and measure similar items. The response is a [`StatisticsReport`].
     EvaluateSimilarItems,

@@ -9,7 +9,7 @@ use crate::events::{EventEditor, Placement};
 use crate::layout::key::{self, RecordKind};
 use crate::layout::record::{UserRecord, decode, encode};
 use crate::state::view::{StateView, Transaction};
-use crate::users::append_command::{AppendedEvent, Dating};
+use crate::users::append_command::{AppendedEvent, TimestampSource};
 use crate::users::erasure::UserErasures;
 use crate::users::order_lines::{LineState, has_same_content};
 use crate::users::purge;
@@ -334,7 +334,7 @@ impl Owner<'_> {
     }
 
     fn as_appended<'e>(&'e self, record: &EventRecord<'e>) -> AppendedEvent<'e> {
-        let (dating, comparison) = (Dating::Copy, Comparison::Content);
+        let (dating, comparison) = (TimestampSource::Copy, Comparison::Content);
         AppendedEvent { user_id: self.user_id, record: record.clone(), dating, comparison, noted_import: None }
     }
 
@@ -342,7 +342,7 @@ impl Owner<'_> {
     fn deletion_of(&self, record: &EventRecord<'_>, is_stored: bool) -> Option<EventOutcome> {
         let deleted = &self.record.deleted_events;
         let is_deleted = || {
-            self.shard.repeats_deleted_event(deleted, record, Dating::Copy)
+            self.shard.repeats_deleted_event(deleted, record, TimestampSource::Copy)
                 || (!is_stored && self.shard.matches_deleted_row(&self.record, &self.as_appended(record)))
         };
         let is_erased = self.erasures.covers(record.event_id, record.source_time_ms());

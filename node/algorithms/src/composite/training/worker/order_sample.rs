@@ -7,11 +7,11 @@ use super::CompositeWorker;
 use crate::channels::EventTypeTable;
 use crate::channels::orders::group_into_orders;
 use crate::composite::training::ancillary_items::{SampledCustomer, find_ancillary_items, find_passed_pages};
-use crate::composite::training::buyer_sample::{BuyerSample, OrderFindings};
+use crate::composite::training::buyer_sample::{BuyerSample, OrderSampleReport};
 use crate::composite::training::message::{CompositeBlob, chief_worker};
 use crate::composite::training::statistics::ItemSummary;
 use crate::composite::training::timeline::TimelineView;
-use docent_model::ended_searches::{BuyerVisits, EndedKind, find_ended_kinds};
+use docent_model::ended_searches::{BuyerVisits, OneTimePurchaseKind, find_one_time_kinds};
 use docent_placement::hash::fingerprint;
 use docent_train::message::AlgorithmMessage;
 use docent_train::timeline::TimelineEvent;
@@ -159,19 +159,19 @@ impl CompositeWorker {
         self.session.compute(work).await
     }
 
-    /// Pulls the samples of all user workers, and responds with [`OrderFindings`], whose metrics name the ancillary
+    /// Pulls the samples of all user workers, and responds with [`OrderSampleReport`], whose metrics name the ancillary
     /// items and count the recent likes.
     pub(super) async fn report_ancillary_items(&self) -> Result<TrainResponse, TrainError> {
         let input = self.session.item_input()?;
         let schema = input.schema();
-        let mut report = OrderFindings::default();
+        let mut report = OrderSampleReport::default();
         let mut ids = Vec::new();
         if self.options.is_some() {
             let mut samples: Vec<OrderSample> =
                 self.gather(&self.session.request.assignment.users, CompositeBlob::OrderSample).await?;
             let anonymity_threshold = schema.anonymity_threshold;
             let buyers = samples.iter_mut().flat_map(|sample| sample.browsing.buyers.drain(..)).collect();
-            report.ended_kinds = self.find_ended_kinds(buyers, anonymity_threshold).await?;
+            report.one_time_kinds = self.find_one_time_kinds(buyers, anonymity_threshold).await?;
             (ids, report.metrics) = self.session.compute(move || find_in_samples(samples, anonymity_threshold)).await?;
         }
 
@@ -189,7 +189,11 @@ impl CompositeWorker {
     }
 
     /// An incremental job finds none, and keeps those of its parent.
-    async fn find_ended_kinds(&self, buyers: Vec<BuyerVisits>, min_users: u32) -> Result<Vec<EndedKind>, TrainError> {
+    async fn find_one_time_kinds(
+        &self,
+        buyers: Vec<BuyerVisits>,
+        min_users: u32,
+    ) -> Result<Vec<OneTimePurchaseKind>, TrainError> {
         let request = &self.session.request;
         if buyers.is_empty() || request.is_incremental() {
             return Ok(Vec::new());
@@ -197,7 +201,7 @@ impl CompositeWorker {
         let summaries: Vec<ItemSummary> = self.gather(&request.assignment.items, CompositeBlob::ItemSummary).await?;
         let work = move || {
             let item_terms = summaries.iter().flat_map(ItemSummary::sampled_terms).collect();
-            find_ended_kinds(&buyers, &item_terms, min_users)
+            find_one_time_kinds(&buyers, &item_terms, min_users)
         };
         self.session.compute(work).await
     }

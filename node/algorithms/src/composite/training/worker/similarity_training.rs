@@ -4,7 +4,7 @@ use super::CompositeWorker;
 use crate::channels::graph::GraphChannel;
 use crate::channels::{Channel, EventTypeTable};
 use crate::composite::similarity::fitted::{FIELD_PREFIX, SIMILARITY_SECTION, SimilarityParameters};
-use crate::composite::similarity::time_on_offer::{TimeOnOffer, TimedLikes};
+use crate::composite::similarity::time_on_offer::{CatalogTurnover, TimedLikes};
 use crate::composite::similarity::{CatalogAtTraining, LIST_LEN, TRIAL_PAGES, USUAL_IDF, range_parameters};
 use crate::composite::training::catalog_sample::{choose_compared_fields, sample_items};
 use crate::composite::training::list_sample::WantedItems;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 const VISITS_PER_VIRTUAL_WORKER: usize = 32;
 /// The number of users with held-out events among whom it looks for them.
 const MAX_USERS_PER_VIRTUAL_WORKER: usize = 256;
-/// The number of likes that each virtual worker contributes to [`TimeOnOffer`], about 130,000 in total.
+/// The number of likes that each virtual worker contributes to [`CatalogTurnover`], about 130,000 in total.
 const TIMED_LIKES_PER_VIRTUAL_WORKER: usize = 2_048;
 /// The number of a user's newest likes among them.
 const MAX_TIMED_LIKES_PER_USER: usize = 64;
@@ -152,7 +152,7 @@ impl CompositeWorker {
             if are_users_named { CompositeBlob::TimedLikesOfNamedUsers } else { CompositeBlob::TimedLikes };
         let samples: Vec<Vec<TimedLikes>> = self.gather(&self.session.request.assignment.users, blob).await?;
         let users: Vec<TimedLikes> = samples.into_iter().flatten().collect();
-        if let Some(measured) = self.session.compute(move || TimeOnOffer::measure(&users)).await? {
+        if let Some(measured) = self.session.compute(move || CatalogTurnover::measure(&users)).await? {
             metrics.insert("similar.turnover".to_owned(), measured.turnover);
             metrics.insert("similar.chance_share".to_owned(), measured.chance_share);
             if let Some(discount) = measured.discount() {

@@ -5,7 +5,7 @@ use super::ndcg;
 use crate::composite::training::list_sample::{ListSample, WantedItems};
 use crate::ranker::best_sellers::{BestSellers, PairedNdcg, compare_with_best_sellers};
 use crate::ranker::learned::{MIN_REPLAYED_USERS, ndcg_gain};
-use docent_serving::popularity::ShortMemory;
+use docent_serving::popularity::PopularityDecay;
 use docent_serving::popularity::replay::rank_likes;
 use docent_types::DAY_MS;
 use docent_types::quality::lists::NEW_VISITORS;
@@ -32,7 +32,7 @@ impl PopularReplay<'_> {
     /// Returns the metrics of [`NEW_VISITORS`], and the half-life that serving is to use if it is not 0.
     pub(super) fn metrics(&self) -> Vec<(String, f64)> {
         let half_life_hours = self.choose_half_life();
-        let scores = self.score_new_visitors(ShortMemory::from_half_life(half_life_hours));
+        let scores = self.score_new_visitors(PopularityDecay::from_half_life(half_life_hours));
         let mut metrics = compare_with_best_sellers(NEW_VISITORS, &scores);
         if half_life_hours > 0 {
             metrics.push((POPULARITY_HALF_LIFE.to_owned(), half_life_hours.into()));
@@ -40,7 +40,7 @@ impl PopularReplay<'_> {
         metrics
     }
 
-    fn rank(&self, now_ms: i64, memories: &[Option<ShortMemory>]) -> Vec<Vec<u64>> {
+    fn rank(&self, now_ms: i64, memories: &[Option<PopularityDecay>]) -> Vec<Vec<u64>> {
         let goals = if self.counts_goals { self.sample.sales.as_slice() } else { &[] };
         rank_likes(&self.sample.popular_likes, goals, now_ms, self.anonymity_threshold, memories)
     }
@@ -55,7 +55,7 @@ impl PopularReplay<'_> {
         }
         let mut ndcgs = HALF_LIVES_HOURS.map(|_| Vec::new());
         for visitors in groups {
-            let rankings = self.rank(visitors[0].time_ms, &HALF_LIVES_HOURS.map(ShortMemory::from_half_life));
+            let rankings = self.rank(visitors[0].time_ms, &HALF_LIVES_HOURS.map(PopularityDecay::from_half_life));
             for (ndcgs, ranking) in ndcgs.iter_mut().zip(rankings) {
                 ndcgs.extend(visitors.iter().map(|visitor| ndcg(ranking.iter().copied(), visitor)));
             }
@@ -65,7 +65,7 @@ impl PopularReplay<'_> {
         significant.max_by(|a, b| a.0.sum.total_cmp(&b.0.sum)).map_or(0, |(_, hours)| hours)
     }
 
-    fn score_new_visitors(&self, memory: Option<ShortMemory>) -> Vec<PairedNdcg> {
+    fn score_new_visitors(&self, memory: Option<PopularityDecay>) -> Vec<PairedNdcg> {
         let new_visitors = &self.sample.new_visitors;
         let mut baseline = BestSellers::new(&self.sample.sales);
         let mut scores = Vec::new();

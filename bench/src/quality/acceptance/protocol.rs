@@ -81,7 +81,7 @@ impl EvaluationProtocol {
     }
 
     /// Returns the request of each case, with `options` added.
-    fn requests(&self, options: &[(&str, Value)]) -> Vec<Value> {
+    pub(super) fn requests(&self, options: &[(&str, Value)]) -> Vec<Value> {
         let mut requests = Vec::new();
         for case in &self.cases {
             let mut request = case.request.clone();

@@ -73,6 +73,20 @@ impl UserEvents {
         ids: Vec<&'i str>,
         placement: Placement,
     ) -> Result<LoadedEvents<'i>> {
+        let mut loaded = self.load_blocks(view, ids, placement)?;
+        if placement != Placement::Block {
+            loaded.load_singles(view)?;
+        }
+        Ok(loaded)
+    }
+
+    /// Like [`Self::load`], for ids that are known to have no single record.
+    pub(crate) fn load_blocks<'i>(
+        &'i self,
+        view: &dyn StateView,
+        ids: Vec<&'i str>,
+        placement: Placement,
+    ) -> Result<LoadedEvents<'i>> {
         let mut loaded = self.prepare(view, ids)?;
         let finder = loaded.writes_blocks.then(|| BlockFinder::new(view, &self.prefix)).transpose()?;
         let mut first = 0;
@@ -93,9 +107,6 @@ impl UserEvents {
                 loaded.blocks.push((key, EventBlock::decode(&block)?));
             }
             first += count;
-        }
-        if placement != Placement::Block {
-            loaded.load_singles(view)?;
         }
         Ok(loaded)
     }

@@ -136,10 +136,13 @@ impl UserShard {
         let stored = self.events(user_id);
         let mut numbered_ids: Vec<(&str, String)> = Vec::new();
         let mut rezoned_ids: Vec<(i64, String)> = Vec::new();
+        let stated_ids = BTreeSet::from_iter(orders.iter().flat_map(|(_, order)| order.event_ids()));
+        let mut has_stated_id = false;
         if is_known {
             let numbers = BTreeSet::from_iter(orders.iter().filter_map(|(_, order)| order.number.as_deref()));
             let local_times = BTreeMap::from_iter(orders.iter().filter_map(|(_, order)| unnumbered_local_time(order)));
             stored.for_each(tx, |event| {
+                has_stated_id |= stated_ids.contains(event.event_id);
                 let number = line_number(event).and_then(|number| numbers.get(number));
                 numbered_ids.extend(number.map(|number| (*number, event.event_id.to_owned())));
                 if !local_times.is_empty() {
@@ -153,11 +156,15 @@ impl UserShard {
         numbered_ids.iter().for_each(|(number, id)| ids_by_number.entry(number).or_default().push(id));
         let mut ids_by_wall_ms: BTreeMap<i64, Vec<&str>> = BTreeMap::new();
         rezoned_ids.iter().for_each(|(wall_ms, id)| ids_by_wall_ms.entry(*wall_ms).or_default().push(id));
-        let stated_ids = orders.iter().flat_map(|(_, order)| order.event_ids());
+        let are_all_new = !has_stated_id && numbered_ids.is_empty() && rezoned_ids.is_empty();
         let found_ids = ids_by_number.values().chain(ids_by_wall_ms.values()).flatten().copied();
         let ids = Vec::from_iter(found_ids.chain(stated_ids));
         let placement = if orders[0].1.import.is_some() { Placement::Bulk } else { Placement::Single };
-        let loaded = if is_known { stored.load(tx, ids, placement)? } else { stored.load_none(tx, ids, placement)? };
+        let loaded = match (is_known, are_all_new) {
+            (false, _) => stored.load_none(tx, ids, placement)?,
+            (true, true) => stored.load_blocks(tx, ids, placement)?,
+            (true, false) => stored.load(tx, ids, placement)?,
+        };
 
         let mut write = OwnerWrite {
             owner,

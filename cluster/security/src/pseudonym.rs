@@ -139,7 +139,9 @@ impl IdCipher {
     fn load_plaintext(&mut self, plain: &str) {
         self.bytes.clear();
         let (pairs, rest) = plain.as_bytes().as_chunks::<2>();
-        if rest.is_empty() && plain.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+        // A branch on each digit of a random id would be mispredicted half of the time.
+        let is_hex_digit = |byte: u8| byte.is_ascii_digit() | (byte.wrapping_sub(b'a') < 6);
+        if rest.is_empty() && plain.bytes().fold(true, |is_hex, byte| is_hex & is_hex_digit(byte)) {
             self.bytes.push(PACKED_HEX_MARKER);
             self.bytes.extend(pairs.iter().map(|[high, low]| hex_value(*high) << 4 | hex_value(*low)));
         } else {
@@ -175,9 +177,9 @@ impl IdCipher {
     }
 }
 
-/// Returns the value of a lowercase hexadecimal digit.
+/// Returns the value of a lowercase hexadecimal digit. Only the letters have bit 6, and their low bits count from 1.
 fn hex_value(digit: u8) -> u8 {
-    if digit.is_ascii_digit() { digit - b'0' } else { digit - b'a' + 10 }
+    (digit & 0x0f) + 9 * (digit >> 6)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 
 use crate::import::packed_event::{self, EventGroup, PackedEvent};
 use docent_proto::v1;
+use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, VecDeque};
 use std::fs::File;
@@ -90,11 +91,14 @@ impl EventSorter {
     }
 }
 
+/// Usual keys lie in the hash table itself, which saves a cache miss for each event.
+type UserKey = SmallVec<[u8; 24]>;
+
 /// Events in the order of their lines.
 #[derive(Default)]
 struct OpenRun {
     /// The users are numbered as they appear.
-    user_numbers: HashMap<Box<[u8]>, u32, foldhash::fast::RandomState>,
+    user_numbers: HashMap<UserKey, u32, foldhash::fast::RandomState>,
     /// The memory of `user_numbers`.
     user_bytes: usize,
     events: Vec<u8>,
@@ -141,7 +145,7 @@ impl OpenRun {
     /// Empties the run, and returns its groups in the order of their keys. This is a counting sort: each event is
     /// copied once, and only the users are compared.
     fn take_sorted(&mut self) -> Vec<u8> {
-        let mut users: Vec<(Box<[u8]>, u32)> = self.user_numbers.drain().collect();
+        let mut users: Vec<(UserKey, u32)> = self.user_numbers.drain().collect();
         users.sort_unstable();
         let mut sizes = vec![GroupSize::default(); users.len()];
         for (user, event) in self.iter() {

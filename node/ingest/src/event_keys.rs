@@ -5,7 +5,7 @@ use crate::columns::{self, EVENT_FIELDS};
 use crate::event_cells::{Cell, EventCells, ITEM_ID, field_index};
 use crate::file::PartitionColumn;
 use crate::json::{JsonObject, MAX_VALUES};
-use crate::object_mapper::{CURRENCY_FIELD, EventFormat, ObjectMapper, unused_key_warning};
+use crate::object_mapper::{CURRENCY_FIELD, EventFormat, NOT_SET, ObjectMapper, unused_key_warning};
 use crate::parquet::unreadable_reason;
 use crate::row::RejectReason;
 use crate::warnings::WarningCounter;
@@ -114,9 +114,9 @@ impl EventKeys {
         self.shape.kept.iter().find(|(_, own)| *own == destination).map(|(key, _)| key.as_str())
     }
 
-    /// Completes the latest record, and returns it as an object if it is more than one plain event. Otherwise
+    /// Completes the latest record, and returns it as an object unless it is exactly one plain event. Otherwise
     /// [`EventKeys::read_event`] reads it.
-    pub(crate) fn take_if_nested(&mut self) -> Option<JsonObject> {
+    pub(crate) fn take_unless_plain(&mut self) -> Option<JsonObject> {
         let EventKeys { shape, values, .. } = self;
         shape.skipped.iter().for_each(|warning| warning.add(1));
         for column in &self.partition {
@@ -127,14 +127,17 @@ impl EventKeys {
         let mut pairs = shape.kept.iter().zip(values.iter());
         let needs_object = |((_, destination), value): (&(String, Destination), &Value)| {
             let is_nested = value.is_array() || value.is_object();
-            is_nested && (*destination == Destination::Field(ITEM_ID) || unreadable_reason(value).is_some())
+            match destination {
+                Destination::Field(ITEM_ID) => is_nested || value == NOT_SET,
+                _ => is_nested && unreadable_reason(value).is_some(),
+            }
         };
-        let is_nested = !shape.is_flat || pairs.any(needs_object);
-        is_nested.then(|| shape.kept.iter().map(|(key, _)| key.clone()).zip(values.drain(..)).collect())
+        let is_plain = shape.is_flat && !pairs.any(needs_object);
+        (!is_plain).then(|| shape.kept.iter().map(|(key, _)| key.clone()).zip(values.drain(..)).collect())
     }
 
     /// Converts the latest record as [`ObjectMapper::convert_event`] does.
-    pub(crate) fn read_event(&mut self) -> Result<Option<Event>, RejectReason> {
+    pub(crate) fn read_event(&mut self) -> Result<Event, RejectReason> {
         self.shape.displaced.iter().for_each(|warning| warning.add(1));
         let mut cells = EventCells::default();
         let mut currency = None;
@@ -304,11 +307,12 @@ mod tests {
             r#"{"User ID":"u","sku":"a","colour":"red","rating":4,"currency":"EUR","raw":{"x":[1]},"date":1700000000}"#,
             r#"{"colour":null,"item_id":"b","product":"second name","user_id":"u","consent":true}"#,
             r#"{"colour":null,"item_id":"b","product":"second name","user_id":7,"currency":"gold"}"#,
+            r#"{"colour":null,"item_id":"(not set)","product":"second name","user_id":7,"currency":"gold"}"#,
             r#"{"user_id":"u","sku":["a","b"],"col\u006fur":"escaped key"}"#,
             r#"{"user_id":"u","basket":[{"id":"a"}],"colour":"no item"}"#,
             r#"{"op":"c","after":{"user_id":"u","sku":"a","basket":[{"id":"a"}]},"source":{"ts_ms":1700000000000}}"#,
         ];
-        for (map, expected_skips) in [(&[][..], 4), (&[("item_id", "basket.id"), ("type", "colour")][..], 5)] {
+        for (map, expected_skips) in [(&[][..], 5), (&[("item_id", "basket.id"), ("type", "colour")][..], 6)] {
             let [whole, skipping] = [(); 2].map(|()| ObjectMapper { map: owned_pairs(map), ..ObjectMapper::default() });
             let mut keys = EventKeys::new(skipping.clone(), &[]);
             let mut skips = 0;
@@ -317,9 +321,9 @@ mod tests {
                 let is_skipping = keys.parse_line(line);
                 skips += usize::from(is_skipping);
                 assert!(!is_skipping || keys.values.iter().all(|value| value.get("x").is_none()));
-                let events = match if is_skipping { keys.take_if_nested() } else { Some(object.clone()) } {
+                let events = match if is_skipping { keys.take_unless_plain() } else { Some(object.clone()) } {
                     None => {
-                        let event = keys.read_event().transpose().unwrap();
+                        let event = keys.read_event();
                         vec![event.map(|event| MappedEvent { event, is_rating: keys.is_rating(), element: None })]
                     }
                     Some(reduced) => skipping.read_events(reduced),

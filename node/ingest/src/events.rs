@@ -329,17 +329,16 @@ impl ImportSource for JsonlEventSource {
 
     fn next_row(&mut self) -> Result<Option<SourceRow<Event>>> {
         while self.pending_rows.is_empty() {
-            let Some(SourceRow { line, record }) = self.reader.next_record(Some(&mut self.keys))? else { break };
-            let object = match record {
-                Ok(object) => object.or_else(|| self.keys.take_if_nested()),
-                Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
-            };
-            if let Some(object) = object {
+            let Some(line) = self.reader.advance(Some(&mut self.keys))? else { break };
+            if let Some(record) = self.reader.take_whole() {
+                match record {
+                    Ok(object) => self.queue_events(line, object),
+                    Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
+                }
+            } else if let Some(object) = self.keys.take_unless_plain() {
                 self.queue_events(line, object);
-                continue;
-            }
-            if let Some(record) = self.keys.read_event().transpose() {
-                let mut row = SourceRow { line, record };
+            } else {
+                let mut row = SourceRow { line, record: self.keys.read_event() };
                 row.update(|event| self.complete_event(event, self.keys.is_rating()));
                 return Ok(Some(row));
             }

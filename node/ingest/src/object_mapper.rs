@@ -126,7 +126,7 @@ impl ObjectMapper {
             self.warnings.record(unused_key_warning(key));
         }
         let is_rating = mapped.source_key("value").is_some_and(|key| self.is_rating_key(key));
-        let event = self.convert_event(&mut object_cells(&mut mapped.fields), currency)?;
+        let event = self.convert_fields(&mut mapped.fields, currency)?;
         Ok(event.map(|event| MappedEvent { event, is_rating, element: None }))
     }
 
@@ -182,8 +182,7 @@ impl ObjectMapper {
         index: usize,
     ) -> Result<Option<MappedEvent>, RejectReason> {
         let mut mapped = MappedObject { fields, unmapped: JsonObject::new(), source_keys: Vec::new() };
-        let converted =
-            mapped.check_readable().and_then(|()| self.convert_event(&mut object_cells(&mut mapped.fields), None));
+        let converted = mapped.check_readable().and_then(|()| self.convert_fields(&mut mapped.fields, None));
         let converted = converted.map_err(|reason| RejectReason {
             message: format!("{} (element {index} of the list, counted from 0)", reason.message),
             ..reason
@@ -196,15 +195,28 @@ impl ObjectMapper {
         Ok(Some(MappedEvent { event, is_rating: false, element: Some(index) }))
     }
 
-    /// Coerces the fields of an event to their types. Returns `None` if its item id is not set.
+    /// Converts an object whose keys are the names of fields. Returns `None` if its item id is not set.
+    fn convert_fields(
+        &self,
+        fields: &mut JsonObject,
+        currency: Option<CurrencyCode>,
+    ) -> Result<Option<Event>, RejectReason> {
+        if fields.get("item_id").is_some_and(|item_id| item_id == NOT_SET) {
+            self.warnings.record(format!("an item whose id is {NOT_SET} is left out"));
+            return Ok(None);
+        }
+        self.convert_event(&mut object_cells(fields), currency).map(Some)
+    }
+
+    /// Coerces the fields of an event to their types.
     pub(crate) fn convert_event(
         &self,
         cells: &mut EventCells<'_>,
         currency: Option<CurrencyCode>,
-    ) -> Result<Option<Event>, RejectReason> {
-        if matches!(&cells[ITEM_ID], Cell::Typed(item_id) if **item_id == NOT_SET) {
-            self.warnings.record(format!("an item whose id is {NOT_SET} is left out"));
-            return Ok(None);
+    ) -> Result<Event, RejectReason> {
+        // Most records need nothing further, and are spared a copy.
+        if currency.is_none() && !self.is_mapped("outcome") {
+            return read_event(cells, self.number_format, &self.timestamp_parser);
         }
         let mut event = read_event(cells, self.number_format, &self.timestamp_parser)?;
         if let Some((_, key)) = self.map.iter().find(|(field, _)| field == "outcome") {
@@ -216,7 +228,7 @@ impl ObjectMapper {
             apply_outcome(&mut event, key, cell.trim())?;
         }
         set_currency(&mut event, currency);
-        Ok(Some(event))
+        Ok(event)
     }
 
     pub(crate) fn is_rating_key(&self, key: &str) -> bool {

@@ -8,17 +8,21 @@ use crate::json::{self, JsonObject};
 use crate::lines::LineReader;
 use crate::parquet::ParquetRows;
 use crate::plausibility::shell_quote;
-use crate::row::SourceRow;
+use crate::row::{RejectReason, SourceRow};
 use crate::sql_names::table_name;
 use std::io::Read;
 
 /// The number of bytes from which a JSON document is recognized.
 const HEAD_BYTES: u64 = 256;
 
+/// A record as an object or the reason why it is rejected, or `None` if [`EventKeys`] holds its values.
+pub(crate) type WholeRecord = Option<Result<JsonObject, RejectReason>>;
+
 /// The objects of one file, each with the file's partition columns added.
 pub struct ObjectReader {
     input: InputFile,
     format: ObjectFormat,
+    whole: WholeRecord,
     /// Set after a change record. The dump of a topic has the line `null` for the tombstone that follows a deletion.
     may_have_tombstone: bool,
 }
@@ -39,7 +43,7 @@ impl ObjectReader {
         } else {
             ObjectFormat::JsonLines(input.lines()?)
         };
-        Ok(ObjectReader { input: input.clone(), format, may_have_tombstone: false })
+        Ok(ObjectReader { input: input.clone(), format, whole: None, may_have_tombstone: false })
     }
 
     /// Returns the next object with its line or row number. Blank lines are skipped.
@@ -47,28 +51,29 @@ impl ObjectReader {
     /// # Errors
     /// The rest of the file cannot be read.
     pub fn next_object(&mut self) -> Result<Option<SourceRow<JsonObject>>> {
-        let row = self.next_record(None)?;
-        Ok(row.map(|SourceRow { line, record }| SourceRow { line, record: record.map(Option::unwrap_or_default) }))
+        let line = self.advance(None)?;
+        Ok(line.zip(self.take_whole()).map(|(line, record)| SourceRow { line, record }))
     }
 
-    /// Like [`ObjectReader::next_object`]. With `keys`, a record is `None` if they hold its values, without those that
-    /// no event needs. Either every call of a reader has `keys`, or none has.
-    pub(crate) fn next_record(
-        &mut self,
-        keys: Option<&mut EventKeys>,
-    ) -> Result<Option<SourceRow<Option<JsonObject>>>> {
-        let mut row = match &mut self.format {
-            ObjectFormat::JsonLines(lines) => next_json_line(lines, self.may_have_tombstone, keys)
-                .map_err(|error| IngestError::read_failed(self.input.name(), &error))?,
-            ObjectFormat::Parquet(rows) => rows.next_row(keys)?,
-        };
-        if let Some(SourceRow { record: Ok(Some(object)), .. }) = &mut row {
+    /// Moves to the next record, and returns its line or row number. Its values go to `keys`, without those that no
+    /// event needs, or else it waits for [`ObjectReader::take_whole`]. Either every call has `keys`, or none has.
+    pub(crate) fn advance(&mut self, keys: Option<&mut EventKeys>) -> Result<Option<u64>> {
+        match &mut self.format {
+            ObjectFormat::JsonLines(lines) => next_json_line(lines, self.may_have_tombstone, keys, &mut self.whole)
+                .map_err(|error| IngestError::read_failed(self.input.name(), &error)),
+            ObjectFormat::Parquet(rows) => rows.advance(keys, &mut self.whole),
+        }
+    }
+
+    /// Returns the record to which the reader has moved. It must be called before the reader moves on.
+    pub(crate) fn take_whole(&mut self) -> WholeRecord {
+        if let Ok(object) = self.whole.as_mut()? {
             self.may_have_tombstone = is_change_record(object);
             for column in self.input.partition() {
                 object.entry(&column.name).or_insert_with(|| column.value.clone().into());
             }
         }
-        Ok(row)
+        self.whole.take()
     }
 }
 
@@ -104,18 +109,19 @@ pub(crate) fn reject_json_document(input: &InputFile) -> Result<()> {
 fn next_json_line(
     lines: &mut LineReader,
     may_have_tombstone: bool,
-    keys: Option<&mut EventKeys>,
-) -> std::io::Result<Option<SourceRow<Option<JsonObject>>>> {
+    mut keys: Option<&mut EventKeys>,
+    whole: &mut WholeRecord,
+) -> std::io::Result<Option<u64>> {
     while let Some(line) = lines.next_line()? {
         let is_tombstone = may_have_tombstone && line.bytes.trim_ascii() == b"null";
         if !line.is_blank() && !is_tombstone {
-            let record = line.text().and_then(|text| {
-                let is_parsed = keys.is_some_and(|keys| keys.parse_line(text));
-                if is_parsed { Ok(None) } else { json::parse_object(text.as_bytes()).map(Some) }
-            });
-            let row = SourceRow { line: line.number, record };
+            match line.text() {
+                Ok(text) if keys.as_mut().is_some_and(|keys| keys.parse_line(text)) => {}
+                text => *whole = Some(text.and_then(|text| json::parse_object(text.as_bytes()))),
+            }
+            let number = line.number;
             lines.recycle(line);
-            return Ok(Some(row));
+            return Ok(Some(number));
         }
     }
     Ok(None)

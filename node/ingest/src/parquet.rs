@@ -15,10 +15,10 @@ pub mod writer;
 use crate::error::{IngestError, Result};
 use crate::event_keys::EventKeys;
 use crate::file::InputFile;
-use crate::json::JsonObject;
-use crate::row::{RejectReason, SourceRow};
+use crate::object_reader::WholeRecord;
+use crate::row::RejectReason;
 use crate::time::{TimestampParser, TimestampUnit};
-use assemble::{ColumnCursor, RowShape};
+use assemble::{ColumnCursor, MAX_ROW_BYTES, RowShape};
 use pages::{BoundedFile, PageLimits, PageMemory};
 use parquet::basic::{Compression, Type as PhysicalType};
 use parquet::errors::ParquetError;
@@ -38,8 +38,10 @@ const MAX_BATCHED_VALUE_BYTES: i64 = 1_024;
 /// The number of rows after which the progress is reported.
 const PROGRESS_ROWS: u64 = 256;
 
-/// Says why a row alone cannot be imported.
-type RowResult = Result<(), RejectReason>;
+/// The only reason why a row alone cannot be decoded.
+struct RowTooLarge;
+
+type RowResult = Result<(), RowTooLarge>;
 
 /// Decodes the rows of a file. [`ParquetRows`] counts them, so that a decoder that ends early is noticed.
 trait RowDecoder: Send {
@@ -79,11 +81,8 @@ impl ParquetRows {
         Ok(ParquetRows { input, names, is_selective: false, decoder: Box::new(decoder), rows_read: 0, row_count })
     }
 
-    /// Returns the next row as [`crate::object_reader::ObjectReader::next_record`] does; rows are numbered from 1.
-    pub(crate) fn next_row(
-        &mut self,
-        mut keys: Option<&mut EventKeys>,
-    ) -> Result<Option<SourceRow<Option<JsonObject>>>> {
+    /// Moves to the next row as [`crate::object_reader::ObjectReader::advance`] does; rows are numbered from 1.
+    pub(crate) fn advance(&mut self, mut keys: Option<&mut EventKeys>, whole: &mut WholeRecord) -> Result<Option<u64>> {
         if self.rows_read == 0
             && let Some(keys) = &mut keys
         {
@@ -91,10 +90,16 @@ impl ParquetRows {
         }
         let mut all_values = Vec::new();
         let values = keys.filter(|_| self.is_selective).map_or(&mut all_values, |keys| &mut keys.values);
-        let Some(record) = self.next_values(values)? else { return Ok(None) };
-        let record =
-            record.map(|()| (!self.is_selective).then(|| self.names.iter().cloned().zip(all_values).collect()));
-        Ok(Some(SourceRow { line: self.rows_read, record }))
+        match self.next_values(values)? {
+            None => return Ok(None),
+            Some(Ok(())) if self.is_selective => {}
+            Some(Ok(())) => *whole = Some(Ok(self.names.iter().cloned().zip(all_values).collect())),
+            Some(Err(RowTooLarge)) => {
+                let message = format!("the row is larger than {} MiB", MAX_ROW_BYTES >> 20);
+                *whole = Some(Err(RejectReason::for_line(message)));
+            }
+        }
+        Ok(Some(self.rows_read))
     }
 
     /// Keeps the decoder from reading the columns that no event needs.

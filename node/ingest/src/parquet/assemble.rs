@@ -2,16 +2,13 @@
 //!
 //! Lists and maps follow `LogicalTypes.md` of the Parquet format, including its rules for files of older writers.
 
-use super::RowResult;
 use super::values::{self, ValueKind};
+use super::{RowResult, RowTooLarge};
 use crate::json::JsonObject;
-use crate::row::RejectReason;
-use parquet::basic::{ConvertedType, LogicalType, Repetition, Type as PhysicalType};
+use parquet::basic::{ConvertedType, LogicalType, Repetition};
 use parquet::column::page::PageReader;
-use parquet::column::reader::ColumnReaderImpl;
-use parquet::data_type::{
-    BoolType, ByteArrayType, DataType, DoubleType, FixedLenByteArrayType, FloatType, Int32Type, Int64Type, Int96Type,
-};
+use parquet::column::reader::{ColumnReader, ColumnReaderImpl, get_column_reader};
+use parquet::data_type::{AsBytes, DataType};
 use parquet::errors::ParquetError;
 use parquet::schema::types::{ColumnDescPtr, Type};
 use serde_json::Value;
@@ -19,7 +16,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 /// The memory that one decoded row may take. A dictionary lets a tiny file repeat a long text any number of times.
-const MAX_ROW_BYTES: usize = 32 << 20;
+pub(super) const MAX_ROW_BYTES: usize = 32 << 20;
 /// The approximate memory of a JSON value, and of a JSON object, without their texts.
 const VALUE_BYTES: usize = 64;
 const OBJECT_BYTES: usize = 640;
@@ -27,6 +24,10 @@ const MAX_COLUMNS: usize = 10_000;
 const MAX_NESTING: usize = 32;
 /// A column's buffers are shrunk to this many values after a long row.
 const BUFFER_VALUES: usize = 256;
+/// The most values of a column that are converted ahead of their rows, and the longest such value. No row's budget
+/// covers them yet.
+const MAX_VALUES_AHEAD: usize = 32;
+const MAX_AHEAD_VALUE_BYTES: usize = 128;
 
 /// The memory that the current row has taken so far.
 #[derive(Default)]
@@ -61,34 +62,29 @@ trait RecordReader: Send {
     /// Reads the column's next record, and returns false if it has none. Drops values that exceed the budget.
     fn read(&mut self, record: &mut ColumnRecord, budget: &mut RowBudget) -> Result<bool, ParquetError>;
 
-    /// Appends the next value of a top-level column that is no list to `row`, and returns false if it has none. Every
-    /// call of a reader must then be this one.
-    fn next_scalar(&mut self, batch_rows: usize, row: &mut Vec<Value>) -> Result<bool, ParquetError>;
+    /// Fills the empty `values` with the next few of a top-level column that is no list, if it has any. Every call of a
+    /// reader must then be this one.
+    fn read_scalars(&mut self, batch_rows: usize, values: &mut VecDeque<Value>) -> Result<(), ParquetError>;
 }
 
-struct TypedReader<T: DataType> {
+struct TypedReader<T: DataType, F> {
     reader: ColumnReaderImpl<T>,
     buffer: Vec<T::T>,
     /// The definition levels of a batch of scalars, and the indexes of its rows and values that have not been read.
     levels: Vec<i16>,
     rows: Range<usize>,
     next_value: usize,
-    kind: ValueKind,
-    convert: fn(&T::T, ValueKind) -> Value,
+    convert: F,
 }
 
-impl<T: DataType> TypedReader<T> {
-    fn boxed(
-        (column, pages, kind): (ColumnDescPtr, Box<dyn PageReader>, ValueKind),
-        convert: fn(&T::T, ValueKind) -> Value,
-    ) -> Box<dyn RecordReader> {
-        let reader = ColumnReaderImpl::new(column, pages);
-        let (buffer, levels) = (Vec::new(), Vec::new());
-        Box::new(TypedReader::<T> { reader, buffer, levels, rows: 0..0, next_value: 0, kind, convert })
-    }
+fn typed_reader<T: DataType>(
+    reader: ColumnReaderImpl<T>,
+    convert: impl Fn(&T::T) -> Value + Send + 'static,
+) -> Box<dyn RecordReader> {
+    Box::new(TypedReader { reader, buffer: Vec::new(), levels: Vec::new(), rows: 0..0, next_value: 0, convert })
 }
 
-impl<T: DataType> RecordReader for TypedReader<T> {
+impl<T: DataType, F: Fn(&T::T) -> Value + Send> RecordReader for TypedReader<T, F> {
     fn read(&mut self, record: &mut ColumnRecord, budget: &mut RowBudget) -> Result<bool, ParquetError> {
         let definitions = Some(&mut record.definition_levels);
         let repetitions = Some(&mut record.repetition_levels);
@@ -98,7 +94,7 @@ impl<T: DataType> RecordReader for TypedReader<T> {
             if budget.is_exceeded() {
                 break;
             }
-            let value = (self.convert)(&raw, self.kind);
+            let value = (self.convert)(&raw);
             budget.spend(heap_bytes(&value));
             record.values.push_back(value);
         }
@@ -106,22 +102,31 @@ impl<T: DataType> RecordReader for TypedReader<T> {
         Ok(level_count > 0)
     }
 
-    fn next_scalar(&mut self, batch_rows: usize, row: &mut Vec<Value>) -> Result<bool, ParquetError> {
+    fn read_scalars(&mut self, batch_rows: usize, values: &mut VecDeque<Value>) -> Result<(), ParquetError> {
         if self.rows.is_empty() {
             self.buffer.clear();
             self.levels.clear();
             self.rows = 0..self.reader.read_records(batch_rows, Some(&mut self.levels), None, &mut self.buffer)?.0;
             self.next_value = 0;
         }
-        let Some(index) = self.rows.next() else { return Ok(false) };
-        if self.levels.get(index) == Some(&0) {
-            row.push(Value::Null);
-            return Ok(true);
+        for row in self.rows.clone().take(MAX_VALUES_AHEAD) {
+            // A list or an object takes many times the memory of its text.
+            if values.back().is_some_and(|value| value.is_array() || value.is_object()) {
+                break;
+            }
+            if self.levels.get(row) == Some(&0) {
+                values.push_back(Value::Null);
+            } else {
+                let Some(raw) = self.buffer.get(self.next_value) else { break };
+                if !values.is_empty() && raw.as_bytes().len() > MAX_AHEAD_VALUE_BYTES {
+                    break;
+                }
+                values.push_back((self.convert)(raw));
+                self.next_value += 1;
+            }
+            self.rows.start += 1;
         }
-        let Some(raw) = self.buffer.get(self.next_value) else { return Ok(false) };
-        self.next_value += 1;
-        row.extend(std::iter::once_with(|| (self.convert)(raw, self.kind)));
-        Ok(true)
+        Ok(())
     }
 }
 
@@ -152,19 +157,18 @@ impl ColumnCursor {
         kind: ValueKind,
         batch_rows: usize,
     ) -> ColumnCursor {
-        let source = (column.clone(), pages, kind);
-        let reader = match column.physical_type() {
-            PhysicalType::BOOLEAN => TypedReader::<BoolType>::boxed(source, |flag, _| Value::Bool(*flag)),
-            PhysicalType::INT32 => TypedReader::<Int32Type>::boxed(source, |int, kind| values::int32(*int, kind)),
-            PhysicalType::INT64 => TypedReader::<Int64Type>::boxed(source, |int, kind| values::int64(*int, kind)),
-            PhysicalType::INT96 => TypedReader::<Int96Type>::boxed(source, |time, _| values::int96(time)),
-            PhysicalType::FLOAT => TypedReader::<FloatType>::boxed(source, |float, _| values::float(*float)),
-            PhysicalType::DOUBLE => TypedReader::<DoubleType>::boxed(source, |float, _| values::double(*float)),
-            PhysicalType::BYTE_ARRAY => {
-                TypedReader::<ByteArrayType>::boxed(source, |bytes, kind| values::bytes(bytes.data(), kind))
+        let reader = match get_column_reader(column.clone(), pages) {
+            ColumnReader::BoolColumnReader(reader) => typed_reader(reader, |flag| Value::Bool(*flag)),
+            ColumnReader::Int32ColumnReader(reader) => typed_reader(reader, move |int| values::int32(*int, kind)),
+            ColumnReader::Int64ColumnReader(reader) => typed_reader(reader, move |int| values::int64(*int, kind)),
+            ColumnReader::Int96ColumnReader(reader) => typed_reader(reader, values::int96),
+            ColumnReader::FloatColumnReader(reader) => typed_reader(reader, |float| values::float(*float)),
+            ColumnReader::DoubleColumnReader(reader) => typed_reader(reader, |float| values::double(*float)),
+            ColumnReader::ByteArrayColumnReader(reader) => {
+                typed_reader(reader, move |bytes| values::bytes(bytes.data(), kind))
             }
-            PhysicalType::FIXED_LEN_BYTE_ARRAY => {
-                TypedReader::<FixedLenByteArrayType>::boxed(source, |bytes, kind| values::bytes(bytes.data(), kind))
+            ColumnReader::FixedLenByteArrayColumnReader(reader) => {
+                typed_reader(reader, move |bytes| values::bytes(bytes.data(), kind))
             }
         };
         ColumnCursor { column, reader, record: ColumnRecord::default(), batch_rows }
@@ -269,11 +273,12 @@ impl RowShape {
         for field in &self.fields {
             if matches!(field.shape, FieldShape::Leaf) && field.repetition != Repetition::REPEATED {
                 let column = &mut columns[field.columns.start];
-                if !column.reader.next_scalar(column.batch_rows, row)? {
-                    return Err(column.corruption_error());
+                if column.record.values.is_empty() {
+                    column.reader.read_scalars(column.batch_rows, &mut column.record.values)?;
                 }
-                if !budget.spend(VALUE_BYTES + row.last().map_or(0, heap_bytes)) {
-                    row.clear();
+                let Some(value) = column.record.values.pop_front() else { return Err(column.corruption_error()) };
+                if budget.spend(VALUE_BYTES + heap_bytes(&value)) {
+                    row.push(value);
                 }
                 continue;
             }
@@ -288,10 +293,7 @@ impl RowShape {
             row.push(field.read(columns, &mut budget)?);
             columns[field.columns.clone()].iter_mut().for_each(ColumnCursor::release_row);
         }
-        if budget.is_exceeded() {
-            return Ok(Err(RejectReason::for_line(format!("the row is larger than {} MiB", MAX_ROW_BYTES >> 20))));
-        }
-        Ok(Ok(()))
+        Ok(if budget.is_exceeded() { Err(RowTooLarge) } else { Ok(()) })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::events::{EventDefaults, JsonlEventSource};
+use crate::json::JsonObject;
 use crate::row::ImportSource;
 use crate::time::TimestampParser;
 use docent_proto::v1::Event;
@@ -95,7 +96,12 @@ fn write_file_with(path: &Path, fields: &str, columns: Vec<TestColumn>, properti
 }
 
 fn read_all_rows(mut rows: ParquetRows) -> Result<Vec<Result<JsonObject, RejectReason>>> {
-    std::iter::from_fn(|| rows.next_row(None).transpose()).map(|row| Ok(row?.record.map(Option::unwrap))).collect()
+    let mut records = Vec::new();
+    let mut whole = None;
+    while rows.advance(None, &mut whole)?.is_some() {
+        records.push(whole.take().unwrap());
+    }
+    Ok(records)
 }
 
 fn read_with_limits(
@@ -183,6 +189,22 @@ fn lists_maps_and_structs_are_assembled() {
     let keys = TestValues::texts(&["a", "b"]).nested(&[1, 1, 0], &[0, 1, 0]);
     let values = Integers(vec![1, 2]).nested(&[3, 3, 1, 0], &[0, 2, 1, 0]);
     assert_eq!(read_x(map, vec![keys, values]), json!([{ "a": { "n": [1, 2] }, "b": null }, {}]));
+}
+
+#[test]
+fn values_that_are_converted_ahead_stay_in_their_rows() {
+    // The rows span several batches, and mix nulls, long values and nested ones with short ones.
+    let value_of = |row: usize| match row {
+        _ if row.is_multiple_of(53) => json!([row]),
+        _ if row.is_multiple_of(71) => json!(format!("{row:0200}")),
+        _ if row.is_multiple_of(3) => Value::Null,
+        _ => json!(row),
+    };
+    let expected: Vec<Value> = (0..2 * BATCH_ROWS + 7).map(value_of).collect();
+    let definitions: Vec<i16> = expected.iter().map(|value| i16::from(!value.is_null())).collect();
+    let texts = expected.iter().filter(|value| !value.is_null()).map(|value| value.to_string().into_bytes());
+    let column = Bytes(texts.collect()).nested(&definitions, &[]);
+    assert_eq!(read_x("optional binary x (JSON);", vec![column]), Value::Array(expected));
 }
 
 #[test]

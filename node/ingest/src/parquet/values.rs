@@ -114,6 +114,7 @@ pub(super) fn int32(int: i32, kind: ValueKind) -> Value {
     }
 }
 
+#[inline]
 pub(super) fn int64(int: i64, kind: ValueKind) -> Value {
     match kind {
         ValueKind::Unsigned => int.cast_unsigned().into(),
@@ -164,6 +165,7 @@ pub(super) fn double(float: f64) -> Value {
     if float.is_infinite() { unreadable("the number is infinite") } else { float.into() }
 }
 
+#[inline]
 pub(super) fn bytes(bytes: &[u8], kind: ValueKind) -> Value {
     if bytes.len() > MAX_LINE_BYTES {
         return unreadable(format!("the value is longer than {MAX_LINE_BYTES} bytes"));
@@ -175,7 +177,7 @@ pub(super) fn bytes(bytes: &[u8], kind: ValueKind) -> Value {
         (ValueKind::Float16, &[low, high]) => float(half::f16::from_le_bytes([low, high]).into()),
         (ValueKind::Unsupported(type_name), _) => unsupported(type_name),
         _ => match std::str::from_utf8(bytes) {
-            Ok(text) => text.into(),
+            Ok(text) => Value::String(text.to_owned()),
             Err(_) => unreadable("the column holds bytes that are not UTF-8; cast it to text, for example as hex"),
         },
     }

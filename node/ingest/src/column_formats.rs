@@ -7,14 +7,14 @@
 #[cfg(test)]
 mod tests;
 
-use crate::columns::ColumnMapping;
+use crate::columns::{ColumnMapping, find_by_name_or_number};
 use crate::csv::CsvDialect;
 use crate::error::{IngestError, Result};
 use crate::file::InputFile;
 use crate::numbers::{NumberFormat, SeparatorEvidence, WrittenNumber};
 use crate::object_mapper::ObjectMapper;
 use crate::row::{check_id, is_rounded_id};
-use crate::table::{TableReader, cell_content, is_missing};
+use crate::table::{LONG_SAMPLE, SampledRows, TableReader, cell_content, is_missing};
 use crate::time::{self, DateOrder, TimeFormat, TimestampParser, TimestampUnit, WrittenDate};
 use docent_api::uploads::UploadFormat;
 use parking_lot::Mutex;
@@ -22,9 +22,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-/// The limits of the sample. It must fit into the first chunk of an upload, so that the command takes the same one.
-const MAX_SAMPLE_ROWS: usize = 10_000;
-const MAX_SAMPLE_BYTES: usize = 4 << 20;
 /// The rows that are searched if the sample leaves a column ambiguous. A file that is sorted by time may begin with
 /// twelve days that could all be months.
 const MAX_SEARCHED_ROWS: usize = 1_000_000;
@@ -59,17 +56,6 @@ pub(crate) struct UploadFormats {
 
 /// A cell that is not missing, and its line.
 type SampledCell<'a> = (u64, &'a str);
-
-#[derive(Default)]
-struct SampledRows {
-    names: Vec<String>,
-    rows: Vec<(u64, Vec<String>)>,
-    delimiter: String,
-    /// For each column, whether it has numbers of a workbook such as 1.299, whose point is known to mark decimals.
-    is_typed: Vec<bool>,
-    /// Whether the file has further rows.
-    is_partial: bool,
-}
 
 impl SampledRows {
     fn column(&self, index: usize) -> Vec<SampledCell<'_>> {
@@ -172,9 +158,10 @@ impl ColumnFormats {
         if let Some((sample, index)) = self.find(name) {
             let cells = sample.column(index);
             let may_be_lists = matches!(sample.delimiter.as_str(), "" | ",");
+            let is_typed = sample.typed_columns.contains(&index);
             let is_numeric = cells.iter().any(|(_, cell)| cell.contains(','))
                 && cells.iter().all(|(_, cell)| evidence(cell).is_some())
-                && (!may_be_lists || sample.is_typed[index] || vote_on_numbers(&cells) == Some(NumberFormat::Point));
+                && (!may_be_lists || is_typed || vote_on_numbers(&cells) == Some(NumberFormat::Point));
             if !is_numeric {
                 return None;
             }
@@ -186,8 +173,8 @@ impl ColumnFormats {
 
     fn settle_numbers(&self, sample: &SampledRows, index: usize, cells: &[SampledCell<'_>]) -> NumberFormat {
         match vote_on_numbers(cells) {
-            None | Some(NumberFormat::Point) if sample.is_typed[index] => return NumberFormat::Point,
-            Some(_) if sample.is_typed[index] => return NumberFormat::Mixed,
+            None | Some(NumberFormat::Point) if sample.typed_columns.contains(&index) => return NumberFormat::Point,
+            Some(_) if sample.typed_columns.contains(&index) => return NumberFormat::Mixed,
             Some(format) => return format,
             None => {}
         }
@@ -314,27 +301,20 @@ impl ColumnFormats {
     /// Returns the sample, except for a later chunk of an upload, whose own rows must not change how it is read.
     fn sample(&self) -> Option<&SampledRows> {
         let is_inspected = self.input.upload_formats.as_ref().is_some_and(|formats| formats.is_inspected);
-        (!is_inspected).then(|| self.sample.get_or_init(|| self.read_sample().unwrap_or_default()))
+        let read = || self.open_table().map(|table| table.read_sample(LONG_SAMPLE)).unwrap_or_default();
+        (!is_inspected).then(|| self.sample.get_or_init(read))
     }
 
     /// Returns the sample and the index of a column, which may be given by its number.
     fn find(&self, name: &str) -> Option<(&SampledRows, usize)> {
         let sample = (!name.is_empty()).then(|| self.sample())??;
-        let by_number = || name.parse::<usize>().ok()?.checked_sub(1).filter(|index| *index < sample.names.len());
-        Some((sample, sample.names.iter().position(|column| column == name).or_else(by_number)?))
+        Some((sample, find_by_name_or_number(&sample.names, name)?))
     }
 
     fn open_table(&self) -> Option<TableReader> {
         let mut table = TableReader::open(&self.input, &self.dialect, self.format).ok()?;
         table.change_mapper = Some(ObjectMapper { map: self.dialect.map.clone(), ..ObjectMapper::default() });
         Some(table)
-    }
-
-    fn read_sample(&self) -> Option<SampledRows> {
-        let mut table = self.open_table()?;
-        let (rows, is_partial) = table.read_sample(MAX_SAMPLE_ROWS, MAX_SAMPLE_BYTES);
-        let is_typed = (0..table.names.len()).map(|index| table.has_typed_numbers(index)).collect();
-        Some(SampledRows { rows, is_typed, is_partial, delimiter: table.delimiter().to_owned(), names: table.names })
     }
 
     /// Returns what `judge` says about the first cell of a column that it has an answer for, also beyond the sample.

@@ -304,6 +304,12 @@ pub(crate) fn is_item_id_name(name: &str) -> bool {
     names::has(names::ITEM_ID, name)
 }
 
+/// Finds a column as a map names it: by its exact name, or by its number counted from 1.
+pub(crate) fn find_by_name_or_number(header: &[String], column: &str) -> Option<usize> {
+    let by_number = || column.parse::<usize>().ok()?.checked_sub(1).filter(|index| *index < header.len());
+    header.iter().position(|name| name == column).or_else(by_number)
+}
+
 fn find_column(header: &[String], synonym: &str) -> Option<usize> {
     header.iter().position(|name| normalize_name(name) == synonym)
 }

@@ -12,7 +12,7 @@ use crate::item_lists::{CSV_EVENT_FIELDS, HISTORY_FIELD, IMPRESSIONS_FIELD, Item
 use crate::multi_item::{CellEvents, MultiItemFormat};
 use crate::numbers::NumberFormat;
 use crate::outcome::apply_outcome;
-use crate::records::{self, DelimitedReader, DelimitedRecord, QuoteStyle, TableStart};
+use crate::records::{self, DelimitedReader, QuoteStyle, TableStart};
 use crate::row::{ImportSource, RejectReason, SourceRow};
 use crate::warnings::ImportWarnings;
 use docent_api::uploads::UploadFormat;
@@ -64,18 +64,6 @@ impl CsvDialect {
         let title_lines = self.has_header.then_some(title_lines);
         Ok(DelimitedReader::new(lines, &delimiter, self.quotes).with_header(title_lines, input.partition()))
     }
-
-    /// Maps a file's columns to fields, consuming the header line if there is one.
-    pub(crate) fn read_columns(
-        &self,
-        input: &InputFile,
-        records: &mut DelimitedReader,
-        fields: &[columns::FieldSynonyms],
-        required: &[&str],
-    ) -> Result<ColumnMapping> {
-        let header = if self.has_header { records::read_header(records, input.name())? } else { Vec::new() };
-        ColumnMapping::from_header(input.name(), &header, fields, required, &self.map)
-    }
 }
 
 /// Reads events from a delimited file.
@@ -117,8 +105,9 @@ impl CsvEventSource {
     pub fn open(input: InputFile, dialect: &CsvDialect, mut defaults: EventDefaults) -> Result<CsvEventSource> {
         let item_lists = Box::new(ItemListReader::open(&input, dialect, &defaults)?);
         let mut records = dialect.open_records(&input)?.with_max_record_lines(MAX_EVENT_LINES);
-        let columns =
-            dialect.read_columns(&input, &mut records, CSV_EVENT_FIELDS.as_slice(), &["user_id", "item_id"])?;
+        let header = if dialect.has_header { records::read_header(&mut records, input.name())? } else { Vec::new() };
+        let required = ["user_id", "item_id"];
+        let columns = ColumnMapping::from_header(input.name(), &header, &CSV_EVENT_FIELDS, &required, &dialect.map)?;
 
         let unmapped = columns.unmapped_columns();
         let mut context_columns = Vec::new();
@@ -274,9 +263,9 @@ impl ImportSource for CsvEventSource {
                 return Ok(Some(SourceRow { line: self.line, record: Ok(event) }));
             }
             let record = self.records.next_record().map_err(|error| self.file.read_error(&error))?;
-            let Some(DelimitedRecord { line, fields }) = record else { return Ok(None) };
+            let Some(SourceRow { line, record }) = record else { return Ok(None) };
             self.line = line;
-            let fields = match fields {
+            let fields = match record {
                 Ok(fields) => fields,
                 Err(reason) => return Ok(Some(SourceRow { line, record: Err(reason) })),
             };

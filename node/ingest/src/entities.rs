@@ -28,6 +28,7 @@ use crate::json::{self, JsonObject};
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::ObjectReader;
 use crate::row::{EntityUpdate, ImportSource, RejectReason, SourceRow};
+use crate::table::TableReader;
 use crate::time::TimestampParser;
 use crate::warnings::ImportWarnings;
 use docent_api::uploads::UploadFormat;
@@ -161,13 +162,14 @@ impl<T: ReadableEntity> EntitySource<T> {
         let mut notes = Vec::new();
         let formats = ColumnFormats::new(&input, dialect, format);
         let (reader, columns): (Box<dyn EntityRowReader>, _) = if format == UploadFormat::Csv {
-            let mut records = dialect.open_records(&input)?;
-            records.report_to(&builder.warnings);
-            let columns = dialect.read_columns(&input, &mut records, T::FIELDS, &[T::FIELDS[0].0])?;
+            let mut table = TableReader::open(&input, dialect, format)?;
+            table.report_to(&builder.warnings);
+            let required = [T::FIELDS[0].0];
+            let columns = ColumnMapping::from_header(input.name(), &table.names, T::FIELDS, &required, &dialect.map)?;
             notes.push(columns::describe_mapping(&columns.mapped_fields()));
             let mut layout = RowLayout::new(columns.clone(), &mut notes);
             layout.settle_numbers(&formats, &options.collection)?;
-            (Box::new(TableRows { name: input.name().to_owned(), records, layout }), columns)
+            (Box::new(TableRows { table, layout }), columns)
         } else {
             columns::check_map(&dialect.map, T::FIELDS)?;
             let keys = formats.column_names();

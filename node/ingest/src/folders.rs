@@ -320,7 +320,7 @@ mod tests {
             let object = ObjectReader::open(json).unwrap().next_object().unwrap().unwrap().record.unwrap();
             assert_eq!(Value::Object(object), json!({ "user": "ada", "type": "add to cart", "day": null }));
             let mut records = CsvDialect::default().open_records(csv).unwrap();
-            let lines = std::iter::from_fn(|| records.next_record().unwrap()).map(|record| record.fields.unwrap());
+            let lines = std::iter::from_fn(|| records.next_record().unwrap()).map(|record| record.record.unwrap());
             assert_eq!(lines.collect::<Vec<_>>(), [["user", "type"], ["bob", "view"]]);
         }
     }

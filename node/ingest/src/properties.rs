@@ -114,8 +114,11 @@ impl PropertyTableSource {
         let item_map: Vec<_> = dialect.map.iter().filter(|mapped| !is_table_column(mapped)).cloned().collect();
         dialect.map.retain(is_table_column);
         let is_requested = dialect.map.iter().any(|(field, _)| field == "property");
-        let mut records = dialect.open_records(input)?;
-        match dialect.read_columns(input, &mut records, &columns::PROPERTY_FIELDS, &["item_id", "property", "value"]) {
+        let required = ["item_id", "property", "value"];
+        let columns = TableReader::open(input, &dialect, UploadFormat::Csv).and_then(|table| {
+            ColumnMapping::from_header(input.name(), &table.names, &columns::PROPERTY_FIELDS, &required, &dialect.map)
+        });
+        match columns {
             Ok(table) if is_requested || table.unmapped_columns().is_empty() => {
                 columns::check_map(&item_map, &columns::ITEM_FIELDS)?;
                 Ok(Some(table))

@@ -8,7 +8,7 @@
 use crate::error::{IngestError, Result};
 use crate::file::PartitionColumn;
 use crate::lines::{InputLine, LineReader, MAX_RECYCLED_BYTES};
-use crate::row::RejectReason;
+use crate::row::{RejectReason, SourceRow};
 use crate::table_layout::{MAX_HEAD_ROWS, RowJudge, RowRole, find_header, usual_name_count};
 use crate::warnings::ImportWarnings;
 use docent_api::uploads::MAX_DELIMITER_BYTES;
@@ -39,19 +39,13 @@ pub enum QuoteStyle {
     None,
 }
 
-/// A record's line number and its fields or parse error.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DelimitedRecord {
-    /// The line on which it starts.
-    pub line: u64,
-    /// The record's fields, or the reason why it cannot be parsed.
-    pub fields: Result<Vec<String>, RejectReason>,
-}
+/// A record's fields or the reason why it cannot be parsed, with the line on which it starts.
+type DelimitedRecord = SourceRow<Vec<String>>;
 
 /// Reads the records of a delimited file.
 pub struct DelimitedReader {
     lines: LineReader,
-    delimiter: String,
+    pub(crate) delimiter: String,
     quotes: QuoteStyle,
     /// Columns that are appended to every record.
     partition: Vec<PartitionColumn>,
@@ -99,10 +93,6 @@ impl DelimitedReader {
         self.warnings = warnings.clone();
     }
 
-    pub(crate) fn delimiter(&self) -> &str {
-        &self.delimiter
-    }
-
     /// Changes the number of lines after which a quote counts as unclosed.
     #[must_use]
     pub(crate) fn with_max_record_lines(self, max_record_lines: usize) -> DelimitedReader {
@@ -115,13 +105,13 @@ impl DelimitedReader {
             if line.number == 1 && line.text().is_ok_and(|text| declared_delimiter(text).is_some()) {
                 continue;
             }
-            let mut record = self.parse_record(line)?;
-            let is_title = self.title_lines.is_some_and(|title_lines| record.line <= title_lines);
-            let Ok(fields) = &mut record.fields else {
+            let mut row = self.parse_record(line)?;
+            let is_title = self.title_lines.is_some_and(|title_lines| row.line <= title_lines);
+            let Ok(fields) = &mut row.record else {
                 if is_title {
                     continue;
                 }
-                return Ok(Some(record));
+                return Ok(Some(row));
             };
             let DelimitedReader { lines, delimiter, quotes, judge, .. } = self;
             let role = match self.title_lines {
@@ -134,7 +124,7 @@ impl DelimitedReader {
             match role {
                 RowRole::Record => {
                     self.append_partition_columns(fields);
-                    return Ok(Some(record));
+                    return Ok(Some(row));
                 }
                 RowRole::Filler => {}
                 RowRole::Totals => self.warnings.record("the line is a row of totals, and is left out"),
@@ -174,7 +164,7 @@ impl DelimitedReader {
         if fields.as_ref().is_ok_and(|fields| fields.len() > MAX_FIELDS) {
             fields = Err(RejectReason::for_line(format!("the line has more than {MAX_FIELDS} fields")));
         }
-        Ok(DelimitedRecord { line, fields })
+        Ok(SourceRow { line, record: fields })
     }
 
     /// Parses a record whose first line ends inside a quote. If no following line closes the quote, only the first line
@@ -403,10 +393,10 @@ pub fn read_header(records: &mut DelimitedReader, name: &str) -> Result<Vec<Stri
     match records.next_record() {
         Err(error) => Err(IngestError::read_failed(name, &error)),
         Ok(None) => Err(IngestError::unreadable(format!("{name} has no lines"))),
-        Ok(Some(DelimitedRecord { line, fields: Err(reason) })) => {
+        Ok(Some(SourceRow { line, record: Err(reason) })) => {
             Err(IngestError::unreadable(format!("{name}:{line}: {reason}")))
         }
-        Ok(Some(DelimitedRecord { fields: Ok(fields), .. })) => {
+        Ok(Some(SourceRow { record: Ok(fields), .. })) => {
             Ok(fields.iter().map(|heading| column_name(heading)).collect())
         }
     }
@@ -468,8 +458,8 @@ mod tests {
     fn an_unclosed_quote_rejects_only_its_line() {
         let parsed = read_records("a,\"oops\nb,1\n\nc,2\n");
         assert_eq!(parsed.iter().map(|record| record.line).collect::<Vec<_>>(), [1, 2, 4]);
-        assert!(parsed[0].fields.as_ref().unwrap_err().message.contains("never closed"));
-        assert_eq!(parsed[1].fields.as_ref().unwrap(), &["b", "1"]);
+        assert!(parsed[0].record.as_ref().unwrap_err().message.contains("never closed"));
+        assert_eq!(parsed[1].record.as_ref().unwrap(), &["b", "1"]);
     }
 
     #[test]
@@ -478,13 +468,13 @@ mod tests {
         for quotes in [QuoteStyle::Doubled, QuoteStyle::None] {
             assert_eq!(split_fields(&line, ",", quotes).unwrap().len(), MAX_FIELDS + 1);
         }
-        assert!(read_records(&line)[0].fields.as_ref().unwrap_err().message.contains("more than 10000 fields"));
+        assert!(read_records(&line)[0].record.as_ref().unwrap_err().message.contains("more than 10000 fields"));
     }
 
     #[test]
     fn a_field_may_span_lines_and_later_line_numbers_stay_correct() {
         let parsed = read_records("a,\"one\ntwo\"\nb,3\n");
-        assert_eq!(parsed[0].fields.as_ref().unwrap(), &["a", "one\ntwo"]);
+        assert_eq!(parsed[0].record.as_ref().unwrap(), &["a", "one\ntwo"]);
         assert_eq!(parsed[1].line, 3);
     }
 
@@ -497,7 +487,7 @@ mod tests {
             rows.iter().for_each(|row| writer.write_record(row).unwrap());
             let text = String::from_utf8(writer.into_inner().unwrap()).unwrap();
             let records = read_records(&text);
-            let parsed: Vec<Vec<String>> = records.into_iter().map(|record| record.fields.unwrap()).collect();
+            let parsed: Vec<Vec<String>> = records.into_iter().map(|row| row.record.unwrap()).collect();
             prop_assert_eq!(parsed, rows);
         }
     }
@@ -517,7 +507,7 @@ mod tests {
                 let mut records = DelimitedReader::new(lines, delimiter, QuoteStyle::Doubled);
                 assert_eq!(read_header(&mut records, "file").unwrap(), names);
                 let row = records.next_record().unwrap().unwrap();
-                assert_eq!((row.line, row.fields.unwrap().len()), (4, 3));
+                assert_eq!((row.line, row.record.unwrap().len()), (4, 3));
             }
         }
     }

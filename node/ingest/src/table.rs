@@ -13,6 +13,7 @@ use crate::row::{RejectReason, SourceRow};
 use crate::warnings::ImportWarnings;
 use docent_api::uploads::UploadFormat;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// The most keys of JSON objects that become columns, and the longest such key.
 const MAX_KEYS: usize = 500;
@@ -30,7 +31,7 @@ pub struct TableReader {
     /// The rest of the latest change record that was read in that way.
     pub(crate) change: Option<RowChange>,
     /// Whether any row so far was a change record.
-    pub(crate) has_change_records: bool,
+    has_change_records: bool,
 }
 
 /// What a change record says besides its row.
@@ -40,6 +41,31 @@ pub(crate) struct RowChange {
     pub(crate) changed_ms: Option<i64>,
     /// The row before an update.
     pub(crate) former_cells: Option<Vec<String>>,
+}
+
+/// The size of a sample. It must fit into the first chunk of an upload, so that the command takes the same one.
+#[derive(Clone, Copy)]
+pub(crate) struct SampleLimits {
+    pub(crate) max_rows: usize,
+    max_bytes: usize,
+}
+
+/// The sample that chooses the columns, and the one for what needs more rows, such as the format of a column.
+pub(crate) const SHORT_SAMPLE: SampleLimits = SampleLimits { max_rows: 200, max_bytes: 1 << 20 };
+pub(crate) const LONG_SAMPLE: SampleLimits = SampleLimits { max_rows: 10_000, max_bytes: 4 << 20 };
+
+/// The first rows of a file, with their lines.
+#[derive(Default)]
+pub(crate) struct SampledRows {
+    pub(crate) names: Vec<String>,
+    pub(crate) rows: Vec<(u64, Vec<String>)>,
+    /// Empty for JSON objects.
+    pub(crate) delimiter: String,
+    /// The columns with numbers of a workbook such as 1.299, whose point is known to mark decimals.
+    pub(crate) typed_columns: BTreeSet<usize>,
+    /// Whether the file has further rows.
+    pub(crate) is_partial: bool,
+    pub(crate) has_change_records: bool,
 }
 
 enum RowFormat {
@@ -79,29 +105,17 @@ impl TableReader {
         }
     }
 
-    /// Returns the delimiter, which is empty for JSON objects.
-    pub(crate) fn delimiter(&self) -> &str {
-        if let RowFormat::Delimited(records) = &self.rows { records.delimiter() } else { "" }
-    }
-
-    /// Returns true if a workbook has marked a number in this column so far.
-    pub(crate) fn has_typed_numbers(&self, index: usize) -> bool {
-        matches!(&self.rows, RowFormat::Delimited(records) if records.typed_columns.contains(&index))
-    }
-
     /// Returns the cells of the next row, or the reason why its line is rejected.
     pub fn next_row(&mut self) -> Result<Option<SourceRow<Vec<String>>>> {
         match &mut self.rows {
             RowFormat::Delimited(records) => {
-                let record =
-                    records.next_record().map_err(|error| IngestError::read_failed(&self.file_name, &error))?;
-                let Some(record) = record else { return Ok(None) };
+                let row = records.next_record().map_err(|error| IngestError::read_failed(&self.file_name, &error))?;
                 if self.names.is_empty()
-                    && let Ok(cells) = &record.fields
+                    && let Some(SourceRow { record: Ok(cells), .. }) = &row
                 {
                     self.names = (1..=cells.len()).map(|number| number.to_string()).collect();
                 }
-                Ok(Some(SourceRow { line: record.line, record: record.fields }))
+                Ok(row)
             }
             RowFormat::Objects(objects) => {
                 let Some(SourceRow { line, record }) = objects.next_object()? else { return Ok(None) };
@@ -110,21 +124,27 @@ impl TableReader {
         }
     }
 
-    /// Reads the next rows with their lines, and says whether it stopped at a limit. Failures and bad rows are left for
-    /// the import to report.
-    pub(crate) fn read_sample(&mut self, max_rows: usize, max_bytes: usize) -> (Vec<(u64, Vec<String>)>, bool) {
-        let mut rows = Vec::new();
+    /// Reads the first rows. Failures and bad rows are left for the import to report.
+    pub(crate) fn read_sample(mut self, limits: SampleLimits) -> SampledRows {
+        let mut sample = SampledRows { is_partial: true, ..SampledRows::default() };
         let mut bytes = 0;
-        for _ in 0..max_rows {
-            let Ok(Some(row)) = self.next_row() else { return (rows, false) };
+        for _ in 0..limits.max_rows {
+            let Ok(Some(row)) = self.next_row() else {
+                sample.is_partial = false;
+                break;
+            };
             let Ok(cells) = row.record else { continue };
             bytes += cells.iter().map(|cell| size_of::<String>() + cell.len()).sum::<usize>();
-            rows.push((row.line, cells));
-            if bytes >= max_bytes {
+            sample.rows.push((row.line, cells));
+            if bytes >= limits.max_bytes {
                 break;
             }
         }
-        (rows, true)
+        if let RowFormat::Delimited(records) = self.rows {
+            sample.delimiter = records.delimiter;
+            sample.typed_columns = records.typed_columns;
+        }
+        SampledRows { names: self.names, has_change_records: self.has_change_records, ..sample }
     }
 
     fn record_cells(&mut self, object: JsonObject) -> Result<Vec<String>, RejectReason> {

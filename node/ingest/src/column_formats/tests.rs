@@ -6,6 +6,7 @@ use crate::error::Result;
 use crate::events::JsonlEventSource;
 use crate::parquet::tests::{TestValues, write_file};
 use crate::row::{ImportSource, RejectReason, SourceRow};
+use crate::table::LONG_SAMPLE;
 use crate::test_support::{event_defaults, read_rows, temp_input};
 use crate::upload::tests::{encode, join_events, upload};
 use crate::warnings::ImportWarnings;
@@ -226,16 +227,16 @@ fn other_columns_and_rows_beyond_the_sample_settle_an_ambiguous_column() {
     let event = rows[0].as_ref().unwrap();
     assert_eq!((event.value, event.timestamp_ms), (Some(2.0), crate::time::parse_date("2024-04-03").ok()));
 
-    let rows = read_csv(&format!("user,item,date\n{}u,a,4-13-24\n", "u,a,3/4/2024\n".repeat(super::MAX_SAMPLE_ROWS)));
+    let rows = read_csv(&format!("user,item,date\n{}u,a,4-13-24\n", "u,a,3/4/2024\n".repeat(LONG_SAMPLE.max_rows)));
     assert_eq!(rows[0].as_ref().unwrap().timestamp_ms, crate::time::parse_date("2024-03-04").ok());
 }
 
 #[test]
 fn a_later_value_that_contradicts_its_column_rejects_only_its_line() {
-    let sampled = "u;a;1,5;1700000000\n".repeat(super::MAX_SAMPLE_ROWS);
+    let sampled = "u;a;1,5;1700000000\n".repeat(LONG_SAMPLE.max_rows);
     let later = "u;a;1.5;1700000000\nu;a;1,5;1700000000000\nu;4E+12;1,5;1700000000\nu;#N/A;1;1700000000\nu;a;1.500;1\n";
     let rows = read_csv(&format!("user;item;value;time\n{sampled}{later}"));
-    let rows = &rows[super::MAX_SAMPLE_ROWS..];
+    let rows = &rows[LONG_SAMPLE.max_rows..];
     for (row, problem) in rows.iter().zip(["decimal comma", "seconds since 1970", "exponent", "formula"]) {
         assert!(row.as_ref().unwrap_err().message.contains(problem), "{row:?}");
     }

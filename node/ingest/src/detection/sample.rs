@@ -11,16 +11,9 @@ use crate::names::simplify;
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::reject_json_document;
 use crate::sql_names::quote_name;
-use crate::table::{TableReader, is_missing};
+use crate::table::{LONG_SAMPLE, SHORT_SAMPLE, SampleLimits, SampledRows, TableReader, is_missing};
 use docent_api::uploads::UploadFormat;
 use itertools::Itertools;
-
-/// The limits of a sample. It must fit into the first chunk of an upload, so that the command takes the same one.
-const MAX_SAMPLE_ROWS: usize = 200;
-const MAX_SAMPLE_BYTES: usize = 1 << 20;
-/// The limits of the sample for checks that need more rows, such as those for repeated ids in an unsorted file.
-const MAX_EXTENDED_ROWS: usize = 10_000;
-const MAX_EXTENDED_BYTES: usize = 4 << 20;
 
 /// The columns and the first rows of a file.
 pub struct TableSample {
@@ -44,46 +37,36 @@ impl TableSample {
     /// The file or its header cannot be read, or the dialect's map has a constant that does not fit the file.
     pub fn read(input: &InputFile, dialect: &CsvDialect, format: UploadFormat) -> Result<TableSample> {
         reject_json_document(input)?;
-        TableSample::read_up_to(input, dialect, format, MAX_SAMPLE_ROWS, MAX_SAMPLE_BYTES)
+        TableSample::read_up_to(input, dialect, format, SHORT_SAMPLE)
     }
 
-    /// Reads a longer sample. A failure is left for the import to report.
+    /// Reads a longer sample, as repeated ids in an unsorted file need. A failure is left for the import to report.
     pub(super) fn read_extended(&self) -> Option<TableSample> {
-        TableSample::read_up_to(&self.input, &self.dialect, self.format, MAX_EXTENDED_ROWS, MAX_EXTENDED_BYTES).ok()
+        TableSample::read_up_to(&self.input, &self.dialect, self.format, LONG_SAMPLE).ok()
     }
 
-    fn read_up_to(
-        input: &InputFile,
-        dialect: &CsvDialect,
-        format: UploadFormat,
-        max_rows: usize,
-        max_bytes: usize,
-    ) -> Result<TableSample> {
-        let mut reader = TableReader::open(input, dialect, format)?;
-        let sample = TableSample::from_reader(&mut reader, input, dialect, format, max_rows, max_bytes)?;
-        if !reader.has_change_records {
+    fn read_up_to(input: &InputFile, dialect: &CsvDialect, format: UploadFormat, limits: SampleLimits) -> Result<Self> {
+        let rows = TableReader::open(input, dialect, format)?.read_sample(limits);
+        let has_change_records = rows.has_change_records;
+        let sample = TableSample::new(rows, input, dialect, format)?;
+        if !has_change_records {
             return Ok(sample);
         }
         let mut dialect = dialect.clone();
         for (_, path) in &mut dialect.map {
             *path = path.trim_start_matches("payload.").trim_start_matches("after.").to_owned();
         }
+        let change_mapper = Some(ObjectMapper { map: dialect.map.clone(), ..ObjectMapper::default() });
         let mut reader = TableReader::open(input, &dialect, format)?;
-        reader.change_mapper = Some(ObjectMapper { map: dialect.map.clone(), ..ObjectMapper::default() });
-        let changed_rows = TableSample::from_reader(&mut reader, input, &dialect, format, max_rows, max_bytes);
-        Ok(changed_rows.ok().filter(TableSample::has_order_lines).unwrap_or(sample))
+        reader.change_mapper.clone_from(&change_mapper);
+        let changed_rows = TableSample::new(reader.read_sample(limits), input, &dialect, format).ok();
+        let changed_rows = changed_rows.map(|rows| TableSample { change_mapper, ..rows });
+        Ok(changed_rows.filter(TableSample::has_order_lines).unwrap_or(sample))
     }
 
-    fn from_reader(
-        reader: &mut TableReader,
-        input: &InputFile,
-        dialect: &CsvDialect,
-        format: UploadFormat,
-        max_rows: usize,
-        max_bytes: usize,
-    ) -> Result<TableSample> {
-        let rows = reader.read_sample(max_rows, max_bytes).0.into_iter().map(|(_, cells)| cells).collect();
-        let mut names = std::mem::take(&mut reader.names);
+    fn new(sampled: SampledRows, input: &InputFile, dialect: &CsvDialect, format: UploadFormat) -> Result<TableSample> {
+        let rows = sampled.rows.into_iter().map(|(_, cells)| cells).collect();
+        let mut names = sampled.names;
         let given = ReadingPlan::from_map(&dialect.map);
         for (name, _) in &given.constants {
             if format == UploadFormat::Csv && !dialect.has_header {
@@ -108,7 +91,7 @@ impl TableSample {
             simple_names,
             spelled_names,
             rows,
-            change_mapper: reader.change_mapper.take(),
+            change_mapper: None,
         })
     }
 
@@ -129,8 +112,7 @@ impl TableSample {
 
     /// Finds a column by its exact name or its number, as a map names it.
     pub(super) fn index_of(&self, column: &str) -> Option<usize> {
-        let by_number = column.parse::<usize>().ok().filter(|number| (1..=self.names.len()).contains(number));
-        self.names.iter().position(|name| name == column).or(by_number.map(|number| number - 1))
+        columns::find_by_name_or_number(&self.names, column)
     }
 
     /// Returns the columns that have one of the names in a list of [`super::names`], the best first.

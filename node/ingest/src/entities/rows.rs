@@ -6,10 +6,10 @@ use crate::catalog::{CollectionAttributes, Meaning, find_meaning};
 use crate::cells;
 use crate::column_formats::ColumnFormats;
 use crate::columns::{ColumnMapping, FieldColumn};
-use crate::error::{IngestError, Result};
+use crate::error::Result;
 use crate::numbers::{Amount, NumberFormat, WrittenNumber};
-use crate::records::{DelimitedReader, DelimitedRecord};
-use crate::row::RejectReason;
+use crate::row::{RejectReason, SourceRow};
+use crate::table::TableReader;
 use docent_types::store_row::STORE_CODE;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashSet};
@@ -68,8 +68,9 @@ impl RowLayout {
         Ok(())
     }
 
-    /// Reads a row that has as many cells as the header, if there is one.
+    /// Reads a row, which must have as many cells as the header if there is one.
     pub(crate) fn read(&self, mut cells: Vec<String>) -> Result<EntityValues, RejectReason> {
+        self.columns.check_field_count(&cells)?;
         for (index, separator) in &self.sequences {
             cells[*index] = join_sequence(cells[*index].trim(), separator);
         }
@@ -149,17 +150,14 @@ fn join_sequence(cell: &str, separator: &str) -> String {
 
 /// The rows of a table that has one for each item or user.
 pub(super) struct TableRows {
-    pub(super) name: String,
-    pub(super) records: DelimitedReader,
+    pub(super) table: TableReader,
     pub(super) layout: RowLayout,
 }
 
 impl EntityRowReader for TableRows {
     fn next_row(&mut self) -> Result<Option<EntityRow>> {
-        let record = self.records.next_record().map_err(|error| IngestError::read_failed(&self.name, &error))?;
-        let Some(DelimitedRecord { line, fields }) = record else { return Ok(None) };
-        let cells = fields.and_then(|cells| self.layout.columns.check_field_count(&cells).map(|()| cells));
-        Ok(Some(EntityRow::new(line, cells.and_then(|cells| self.layout.read(cells)))))
+        let Some(SourceRow { line, record }) = self.table.next_row()? else { return Ok(None) };
+        Ok(Some(EntityRow::new(line, record.and_then(|cells| self.layout.read(cells)))))
     }
 }
 

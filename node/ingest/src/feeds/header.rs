@@ -323,8 +323,7 @@ impl FeedColumns {
 /// Finds a column that the user has given by its name, or by its number counted from 1.
 fn find_named_column(context: &FeedContext, header: &[String], indexes: &ColumnIndexes, column: &str) -> Result<usize> {
     let by_name = header.iter().position(|name| name == column).or_else(|| indexes.get(column));
-    let by_number = column.parse::<usize>().ok().filter(|number| (1..=header.len()).contains(number));
-    by_name.or(by_number.map(|number| number - 1)).ok_or_else(|| {
+    by_name.or_else(|| columns::find_by_name_or_number(header, column)).ok_or_else(|| {
         IngestError::invalid_options(format!("{} has no column {column:?}", context.name))
             .with_hint(format!("its columns are {}", header.join(", ")))
     })

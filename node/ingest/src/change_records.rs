@@ -264,7 +264,8 @@ pub(crate) fn hide_item(item_id: Option<String>) -> Result<EntityUpdate<Item>, R
 mod tests {
     use super::*;
     use crate::entities::open_export;
-    use crate::test_support::{owned_pairs, read_entities, temp_input};
+    use crate::test_support::{owned_pairs, read_entities, read_update, temp_input};
+    use docent_proto::v1::User;
     use serde_json::json;
 
     fn mapper(map: &[(&str, &str)]) -> ObjectMapper {
@@ -283,7 +284,7 @@ mod tests {
         let wrapped = json!({"schema": {}, "payload": record});
         for (record, path) in [(&record, "id"), (&record, "after.id"), (&wrapped, "payload.after.id"), (&wrapped, "id")]
         {
-            let update = mapper(&[("item_id", path)]).read_item(object(record)).unwrap();
+            let update = read_update::<Item>(&mapper(&[("item_id", path)]), object(record)).unwrap();
             let attributes = [("price".to_owned(), "12".to_owned())].into();
             let expected = Item { item_id: "7".into(), title: "Vase".into(), attributes, ..Item::default() };
             assert_eq!(update, EntityUpdate::new(expected), "{path}");
@@ -312,7 +313,7 @@ mod tests {
         let row = json!({"id": 1, "price": "B8Y=", "margin": "+w==", "released": 20_000, "valid_until": 2_932_896});
         let record =
             json!({"schema": {"fields": [{"field": "after", "fields": fields}]}, "payload": {"op": "c", "after": row}});
-        let item = mapper(&[]).read_item(object(&record)).unwrap().record;
+        let item = read_update::<Item>(&mapper(&[]), object(&record)).unwrap().record;
         assert_eq!(json!(item.attributes), json!({"price": "19.90", "margin": "-0.05"}));
         assert_eq!(item.published_ms, Some(20_000 * DAY_MS));
     }
@@ -325,7 +326,7 @@ mod tests {
             json!({"id": 7, "price": "19.90", "__op": "u", "__table": "products"}),
         ];
         for record in records {
-            let item = mapper(&[]).read_item(object(&record)).unwrap().record;
+            let item = read_update::<Item>(&mapper(&[]), object(&record)).unwrap().record;
             assert_eq!((item.item_id.as_str(), json!(item.attributes)), ("7", json!({"price": "19.90"})), "{record}");
         }
         assert!(!is_change_record(&object(&json!({"schema": "click/1", "payload": {"id": 7}}))));
@@ -356,7 +357,7 @@ mod tests {
             let fields = json!([{"field": "expires", "name": format!("io.debezium.time.{type_name}")}]);
             let record =
                 json!({"schema": {"type": "struct", "fields": fields}, "payload": {"id": 7, "expires": number}});
-            let item = mapper(&[]).read_item(object(&record)).unwrap().record;
+            let item = read_update::<Item>(&mapper(&[]), object(&record)).unwrap().record;
             assert_eq!(item.expires_ms, Some(expected_ms), "{type_name} {number}");
         }
     }
@@ -367,10 +368,10 @@ mod tests {
         for record in
             [json!({"op": "t", "after": null}), json!({"op": "d", "before": null}), json!({"op": "d", "before": {}})]
         {
-            assert!(mapper.read_item(object(&record)).is_err(), "{record}");
+            assert!(read_update::<Item>(&mapper, object(&record)).is_err(), "{record}");
         }
         let deletion = object(&json!({"op": "d", "before": {"user_id": "u", "item_id": "i"}}));
-        assert!(mapper.read_user(deletion.clone()).unwrap_err().message.contains("erase"));
+        assert!(read_update::<User>(&mapper, deletion.clone()).unwrap_err().message.contains("erase"));
         assert!(mapper.read_events(deletion)[0].is_err());
     }
 

@@ -175,8 +175,8 @@ impl AttributeConverter {
         for (name, values) in samples.iter().take(MAX_COLUMNS) {
             let inferred = ColumnFormat::infer(name, values);
             known.formats.insert((*name).to_owned(), inferred);
-            if let Some(price) = values.iter().find_map(|value| parse_price(value)) {
-                known.currencies.insert((*name).to_owned(), price.currency.to_owned());
+            if let Some(currency) = values.iter().find_map(|value| parse_price(value)?.currency) {
+                known.currencies.insert((*name).to_owned(), currency.to_owned());
             }
             let format = declared.get(*name).copied().map_or(inferred, ColumnFormat::from_attribute_type);
             if matches!(format, ColumnFormat::Amount | ColumnFormat::Time) {

@@ -1,11 +1,8 @@
-//! Converts JSON objects to events, items and users. Every error names the field at fault.
+//! Parses JSON, and converts objects to items and users. Every error names the field at fault.
 //!
 //! The API's serde types are not used, because files need more lenient parsing: an id may be a float such as `101.0`,
 //! and times may be in many text formats.
 
-use crate::columns::EVENT_FIELDS;
-use crate::event_cells::{field_index, object_cells, read_event};
-use crate::numbers::NumberFormat;
 use crate::row::RejectReason;
 use crate::time;
 use docent_proto::v1;
@@ -221,16 +218,6 @@ fn type_error(field: &str, expected: &str, actual: &Value) -> RejectReason {
     RejectReason::for_field(field, type_problem(expected, actual))
 }
 
-/// Reads an event in the format of an export. Only types are checked here; [`crate::row::check_event`] validates the
-/// values.
-pub fn event_from_object(mut object: Map<String, Value>) -> Result<v1::Event> {
-    let times = time::TimestampParser { unit: time::TimestampUnit::Ms, ..time::TimestampParser::default() };
-    let event = read_event(&mut object_cells(&mut object), NumberFormat::Point, &times)?;
-    object.retain(|key, _| field_index(key).is_none());
-    FieldReader(object).reject_unknown_fields(&EVENT_FIELDS.map(|(field, _)| field).join(", "))?;
-    Ok(event)
-}
-
 /// Reads an item in the format of an export. Only `item_id` is required, and the read-only `events` and
 /// `taken_down_at` are ignored.
 pub fn item_from_object(object: Map<String, Value>) -> Result<v1::Item> {
@@ -288,10 +275,11 @@ pub fn user_from_object(object: Map<String, Value>) -> Result<v1::User> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::object_mapper::ObjectMapper;
     use proptest::prelude::*;
 
     fn parse_event(line: &[u8]) -> Result<v1::Event> {
-        parse_object(line).and_then(event_from_object)
+        Ok(ObjectMapper::default().read_events(parse_object(line)?).remove(0)?.event)
     }
 
     fn parse_item(line: &[u8]) -> Result<v1::Item> {
@@ -304,10 +292,9 @@ mod tests {
 
     #[test]
     fn every_error_names_its_field() {
-        let cases: [(&str, &str, &str); 11] = [
+        let cases: [(&str, &str, &str); 10] = [
             (r#"{"user_id":"u"}"#, "item_id", "missing"),
             (r#"{"user_id":["u"],"item_id":"i"}"#, "user_id", "not a list"),
-            (r#"{"user_id":"u","item_id":"i","colour":1}"#, "colour", "unknown field"),
             (r#"{"user_id":"u","item_id":"i","value":[3]}"#, "value", "must be a number"),
             (r#"{"user_id":"u","item_id":"i","value":1e300}"#, "value", "out of range"),
             (r#"{"user_id":"u","item_id":"i","timestamp":"yesterday"}"#, "timestamp", "yesterday"),

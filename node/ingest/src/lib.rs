@@ -45,7 +45,7 @@
 //! | `change_records` | taking the row out of a database's change record |
 //! | [`ga4`] | reading the exports of Google Analytics 4 |
 //! | [`gorse`] | translating the feedback types of Gorse's configuration |
-//! | [`json`] | turning JSON objects into events, items and users |
+//! | [`json`] | parsing JSON, and turning objects into items and users |
 //! | [`escaping`] | escaping ids for exports and terminals, and reading them back |
 //! | [`cells`] | parsing flags and lists |
 //! | [`numbers`] | parsing numbers and prices |

@@ -267,19 +267,10 @@ pub(crate) fn decimal_text(bytes: &[u8], scale: usize) -> String {
     if number.sign() == Sign::Minus { format!("-{text}") } else { text }
 }
 
-/// An amount of money.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ParsedPrice {
-    /// A plain decimal number, with the digits as they were written.
-    pub amount: String,
-    /// A code of ISO 4217, or a symbol that several currencies share.
-    pub currency: &'static str,
-}
-
 /// Parses a price by itself, such as `2.50 EUR`. Returns `None` if the currency is missing or the amount is ambiguous.
-pub fn parse_price(text: &str) -> Option<ParsedPrice> {
-    let currency = WrittenNumber::read(text)?.currency?;
-    Some(ParsedPrice { amount: NumberFormat::Varied.parse_amount(text).ok()?.digits, currency })
+pub fn parse_price(text: &str) -> Option<Amount> {
+    WrittenNumber::read(text)?.currency?;
+    NumberFormat::Varied.parse_amount(text).ok()
 }
 
 #[cfg(test)]
@@ -305,7 +296,7 @@ mod tests {
         ];
         for (text, expected) in cases {
             let price = parse_price(text).expect(text);
-            assert_eq!(format!("{} {}", price.amount, price.currency), expected);
+            assert_eq!(format!("{} {}", price.digits, price.currency.unwrap()), expected);
         }
     }
 

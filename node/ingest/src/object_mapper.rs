@@ -358,7 +358,8 @@ fn list_mapping_hint(unmapped: &JsonObject) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::owned_pairs;
+    use crate::test_support::{owned_pairs, read_update};
+    use docent_proto::v1::Item;
 
     fn parse(line: &[u8]) -> JsonObject {
         crate::json::parse_object(line).unwrap()
@@ -418,7 +419,7 @@ mod tests {
     #[test]
     fn null_removes_a_field_and_a_missing_key_keeps_it() {
         let line = br#"{"id":"a","name":null,"expires_ms":null,"sale":null,"tag":"","attributes":{"a":null,"b":""}}"#;
-        let update = mapper_with(&[]).read_item(parse(line)).unwrap();
+        let update = read_update::<Item>(&mapper_with(&[]), parse(line)).unwrap();
         assert_eq!(update.removed_fields, ["title", "expires_at"]);
         assert_eq!(update.removed_attributes, ["a", "sale", "tag"]);
         assert_eq!(update.record.attributes, [("b".to_owned(), String::new())].into());
@@ -428,7 +429,7 @@ mod tests {
     fn unmapped_keys_of_an_item_become_attributes() {
         let line = br#"{"parent_asin":"B0","title":"Lamp","categories":[["Home","Light"]],"price":9.5,"images":[{}],"year":1999}"#;
         let mapper = mapper_with(&[]);
-        let item = mapper.read_item(parse(line)).unwrap().record;
+        let item = read_update::<Item>(&mapper, parse(line)).unwrap().record;
         assert_eq!(item.item_id, "B0");
         assert_eq!(item.categories.len(), 2);
         assert_eq!(item.attributes["price"], "9.5");

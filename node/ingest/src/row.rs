@@ -166,10 +166,6 @@ pub trait ImportEntity: ImportRecord {
     fn id(&self) -> &str;
     fn attributes(&self) -> &BTreeMap<String, String>;
     fn attributes_mut(&mut self) -> &mut BTreeMap<String, String>;
-    /// Returns the categories, if this kind of record has any.
-    fn categories_mut(&mut self) -> Option<&mut Vec<String>> {
-        None
-    }
     /// Selects the schema's declarations for this kind of record.
     fn attribute_types(attributes: AttributeSchema) -> AttributeTypes;
     /// Returns true for a user who withholds some consent.
@@ -199,10 +195,6 @@ impl ImportEntity for v1::Item {
 
     fn attribute_types(attributes: AttributeSchema) -> AttributeTypes {
         attributes.items
-    }
-
-    fn categories_mut(&mut self) -> Option<&mut Vec<String>> {
-        Some(&mut self.categories)
     }
 
     fn missing_content(&self) -> Vec<&'static str> {

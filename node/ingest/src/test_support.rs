@@ -1,8 +1,12 @@
 //! Helpers that the unit tests of several sources share.
 
+use crate::catalog::CollectionAttributes;
+use crate::entities::ReadableEntity;
 use crate::events::EventDefaults;
 use crate::file::InputFile;
-use crate::row::{EntityUpdate, ImportSource, SourceRow};
+use crate::json::JsonObject;
+use crate::object_mapper::ObjectMapper;
+use crate::row::{EntityUpdate, ImportSource, RejectReason, SourceRow};
 use crate::time::TimestampParser;
 
 /// The time that [`event_defaults`] gives to events without one.
@@ -44,6 +48,14 @@ pub(crate) fn read_entities<T>(mut source: impl ImportSource<Record = EntityUpda
         rows.push(SourceRow { line, record: record.map(|update| update.record) });
     }
     rows
+}
+
+/// Converts an object to the update of an item or a user in an empty collection, without validating it.
+pub(crate) fn read_update<T: ReadableEntity>(
+    mapper: &ObjectMapper,
+    object: JsonObject,
+) -> Result<EntityUpdate<T>, RejectReason> {
+    T::build(mapper.read_values::<T>(object, None)?, &mut mapper.entity_builder(CollectionAttributes::default()))
 }
 
 /// Returns the reason why a row was rejected, and panics if it was accepted.

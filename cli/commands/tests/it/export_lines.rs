@@ -2,12 +2,18 @@
 
 use docent_commands::http_types;
 use docent_ingest::json;
+use docent_ingest::object_mapper::ObjectMapper;
 use docent_ingest::row::RejectReason;
+use docent_ingest::time::{TimestampParser, TimestampUnit};
 use docent_proto::v1;
 use proptest::prelude::*;
 
 fn import_event(line: &[u8]) -> Result<v1::Event, RejectReason> {
-    json::parse_object(line).and_then(json::event_from_object)
+    let timestamp_parser = TimestampParser { unit: TimestampUnit::Ms, ..TimestampParser::default() };
+    let mapper = ObjectMapper { timestamp_parser, ..ObjectMapper::default() };
+    let event = mapper.read_events(json::parse_object(line)?).remove(0)?.event;
+    assert!(mapper.warnings.counts().is_empty(), "the import does not use every key");
+    Ok(event)
 }
 
 fn import_user(line: &[u8]) -> Result<v1::User, RejectReason> {

@@ -1,22 +1,35 @@
 //! The unit tests of `src/commands/export/parquet_tables.rs`.
 
 use docent_commands::commands::export::parquet_tables::{event_columns, item_columns, user_columns};
+use docent_ingest::entities::{ReadableEntity, open_export};
 use docent_ingest::file::InputFile;
 use docent_ingest::json::JsonObject;
 use docent_ingest::object_mapper::ObjectMapper;
 use docent_ingest::object_reader::ObjectReader;
 use docent_ingest::parquet::writer::{Column, ParquetWriter};
+use docent_ingest::row::{EntityUpdate, ImportSource};
 use docent_proto::v1::{Event, Item, User};
 use docent_types::user::Consent;
 use std::collections::BTreeMap;
 
-fn write_and_read<R>(columns: Vec<Column<R>>, records: &[R]) -> Vec<JsonObject> {
+fn write<R>(columns: Vec<Column<R>>, records: &[R]) -> tempfile::NamedTempFile {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     let mut writer = ParquetWriter::new(&mut file, columns).unwrap();
     records.iter().for_each(|record| writer.write(record).unwrap());
     writer.finish().unwrap();
+    file
+}
+
+fn write_and_read<R>(columns: Vec<Column<R>>, records: &[R]) -> Vec<JsonObject> {
+    let file = write(columns, records);
     let mut reader = ObjectReader::open(&InputFile::open(file.path()).unwrap()).unwrap();
     std::iter::from_fn(|| reader.next_object().unwrap()).map(|row| row.record.unwrap()).collect()
+}
+
+fn write_and_import<R: ReadableEntity>(columns: Vec<Column<R>>, records: &[R]) -> Vec<EntityUpdate<R>> {
+    let file = write(columns, records);
+    let mut source = open_export(InputFile::open(file.path()).unwrap()).unwrap();
+    std::iter::from_fn(|| source.next_row().unwrap()).map(|row| row.record.unwrap()).collect()
 }
 
 fn awkward_texts() -> BTreeMap<String, String> {
@@ -60,8 +73,7 @@ fn items_are_imported_as_they_were_exported() {
         ..stub.clone()
     };
     let items = [stub, full];
-    for (object, item) in write_and_read(item_columns(), &items).into_iter().zip(&items) {
-        let update = ObjectMapper::default().read_item(object).unwrap();
+    for (update, item) in write_and_import(item_columns(), &items).into_iter().zip(&items) {
         assert_eq!(update.record, *item);
         assert!(update.is_verbatim, "the attributes would be converted");
     }
@@ -80,8 +92,7 @@ fn users_are_imported_as_they_were_exported() {
         ..plain.clone()
     };
     let users = [full, User { merged_into: "bob".into(), ..plain.clone() }, plain];
-    for (object, user) in write_and_read(user_columns(), &users).into_iter().zip(&users) {
-        let update = ObjectMapper::default().read_user(object).unwrap();
+    for (update, user) in write_and_import(user_columns(), &users).into_iter().zip(&users) {
         assert_eq!(update.record, *user);
         assert!(update.is_verbatim && update.removed_attributes.is_empty(), "{update:?}");
     }

@@ -17,9 +17,8 @@ use crate::names;
 use crate::object_mapper::ObjectMapper;
 use crate::object_reader::ObjectReader;
 use crate::parquet::unreadable_reason;
-use crate::row::{EntityUpdate, RejectReason, SourceRow};
+use crate::row::{RejectReason, SourceRow};
 use crate::warnings::ImportWarnings;
-use docent_proto::v1::{Item, User};
 use docent_types::import::MAX_REMOVED_FIELDS;
 use docent_types::limits::{MAX_ATTRIBUTE_BYTES, MAX_ATTRIBUTES, MAX_NAME_BYTES};
 use docent_types::store_row::STORE_CODE;
@@ -52,20 +51,6 @@ impl<T: ReadableEntity> EntityRowReader for ObjectRows<T> {
 }
 
 impl ObjectMapper {
-    /// Converts an object to the update of an item in an empty collection.
-    pub fn read_item(&self, object: JsonObject) -> Result<EntityUpdate<Item>, RejectReason> {
-        self.read_alone(object)
-    }
-
-    /// Converts an object to the update of a user.
-    pub fn read_user(&self, object: JsonObject) -> Result<EntityUpdate<User>, RejectReason> {
-        self.read_alone(object)
-    }
-
-    fn read_alone<T: ReadableEntity>(&self, object: JsonObject) -> Result<EntityUpdate<T>, RejectReason> {
-        T::build(self.read_values::<T>(object, None)?, &mut self.entity_builder(CollectionAttributes::default()))
-    }
-
     /// Returns the builder for records of which there is no sample.
     pub(crate) fn entity_builder<T: ReadableEntity>(&self, collection: CollectionAttributes) -> EntityBuilder<T> {
         let timestamp_parser = self.timestamp_parser.clone();

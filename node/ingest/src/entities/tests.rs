@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::row::check_item;
-use crate::test_support::{read_entities, read_rows, temp_input};
+use crate::test_support::{read_entities, read_rows, read_update, temp_input};
 use crate::time;
 use UploadFormat::{Csv, Jsonl};
 use docent_types::limits::{MAX_ATTRIBUTE_BYTES, MAX_ATTRIBUTES};
@@ -128,7 +128,7 @@ fn nested_keys_and_lists_of_names_and_values_become_attributes() {
         "attributes": [{"name": "Shoe size", "options": ["38", "39"]}, {"name": "Price", "value": "low"}],
         "specs": [{"key": "colour", "value": "red"}, {"key": "colour", "value": "blue"}]});
     let mapper = ObjectMapper::default();
-    let update = mapper.read_item(record.as_object().unwrap().clone()).unwrap();
+    let update = read_update::<Item>(&mapper, record.as_object().unwrap().clone()).unwrap();
     let expected = json!({"price": "5", "size.box.width": "30", "shoe_size": "38|39", "colour": "red|blue"});
     assert_eq!(json!(update.record.attributes), expected);
     assert_eq!(update.removed_attributes, ["size.depth"]);
@@ -140,7 +140,7 @@ fn nested_values_beyond_the_limits_neither_reject_the_item_nor_displace_its_own_
     let details: JsonObject = (0..MAX_ATTRIBUTES + 6).map(|number| (format!("k{number}"), json!(number))).collect();
     let record = json!({"id": 1, "a": {"long": "x".repeat(MAX_ATTRIBUTE_BYTES + 1), "n".repeat(70): 1}, "details": details, "z": 1});
     let mapper = ObjectMapper::default();
-    let item = mapper.read_item(record.as_object().unwrap().clone()).unwrap().record;
+    let item = read_update::<Item>(&mapper, record.as_object().unwrap().clone()).unwrap().record;
     check_item(&item).unwrap();
     assert_eq!(item.attributes["z"], "1");
     assert_eq!(mapper.warnings.counts().len(), 9);

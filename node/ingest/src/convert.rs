@@ -163,16 +163,16 @@ pub struct AttributeConverter {
 }
 
 impl AttributeConverter {
-    /// Creates a converter. `samples` holds the first values of each attribute; `declared` types override what they
+    /// Creates a converter from the attributes of a source's first `records`. The `declared` types override what they
     /// suggest.
-    pub fn new(
+    pub fn for_records<'a, T: ImportEntity>(
         declared: AttributeTypes,
-        samples: &BTreeMap<&str, Vec<&str>>,
+        records: impl Iterator<Item = &'a T>,
         timestamp_parser: TimestampParser,
         warnings: ImportWarnings,
     ) -> Self {
         let mut known = AttributeFormats::default();
-        for (name, values) in samples.iter().take(MAX_COLUMNS) {
+        for (name, values) in values_by_name(records).iter().take(MAX_COLUMNS) {
             let inferred = ColumnFormat::infer(name, values);
             known.formats.insert((*name).to_owned(), inferred);
             if let Some(currency) = values.iter().find_map(|value| parse_price(value)?.currency) {
@@ -199,16 +199,6 @@ impl AttributeConverter {
         }
         currencies.retain(|name, _| formats.get(name) == Some(&ColumnFormat::Amount));
         AttributeConverter { attribute_types: declared, known, timestamp_parser, warnings }
-    }
-
-    /// Creates a converter whose samples are the attributes of a source's first `records`.
-    pub fn for_records<'a, T: ImportEntity>(
-        declared: AttributeTypes,
-        records: impl Iterator<Item = &'a T>,
-        timestamp_parser: TimestampParser,
-        warnings: ImportWarnings,
-    ) -> Self {
-        AttributeConverter::new(declared, &values_by_name(records), timestamp_parser, warnings)
     }
 
     pub(crate) fn formats(&self) -> AttributeFormats {
@@ -357,12 +347,16 @@ mod tests {
     /// Converts one column, and returns each line's attribute values joined by spaces.
     fn convert(name: &str, declared: Option<AttributeType>, values: &[&str], is_verbatim: bool) -> Vec<String> {
         let declared = declared.map(|declared| (name.to_owned(), declared)).into_iter().collect();
-        let samples = BTreeMap::from([(name, values.to_vec())]);
-        let mut converter =
-            AttributeConverter::new(declared, &samples, TimestampParser::default(), ImportWarnings::default());
+        let item = |value: &str| Item { attributes: [(name.to_owned(), value.to_owned())].into(), ..Item::default() };
+        let items: Vec<Item> = values.iter().copied().map(item).collect();
+        let mut converter = AttributeConverter::for_records(
+            declared,
+            items.iter(),
+            TimestampParser::default(),
+            ImportWarnings::default(),
+        );
         let mut converted = Vec::new();
-        for value in values {
-            let item = Item { attributes: [(name.to_owned(), (*value).to_owned())].into(), ..Item::default() };
+        for item in items {
             let mut update = EntityUpdate { is_verbatim, ..EntityUpdate::new(item) };
             converted.push(match converter.convert(&mut update) {
                 Ok(()) => update.record.attributes.into_values().collect::<Vec<_>>().join(" "),

@@ -9,6 +9,7 @@ use crate::catalog::CollectionAttributes;
 use crate::columns::PROPERTY_FIELDS;
 use crate::convert::{AttributeConverter, AttributeFormats};
 use crate::detection::{FileContent, TableSample};
+use crate::entities::{EntitySource, ReadableEntity};
 use crate::error::IngestError;
 use crate::feeds::{self, DetectedFeed};
 use crate::file::InputFile;
@@ -20,7 +21,7 @@ use crate::preview::MAX_PREVIEW_BYTES;
 use crate::properties::PropertyTableSource;
 use crate::rating_scale::{self, PREVIEW_EVENTS, RatingScaleAction, ScaleDeclaration};
 use crate::reversals::check_reversals;
-use crate::row::{EntityUpdate, ImportEntity, ImportSource, SourceRow};
+use crate::row::{ImportSource, SourceRow};
 use crate::schema_hints::{suggest_series, suggest_users_are_items};
 use crate::type_mapping::EventTypeMapper;
 use crate::warnings::ImportWarnings;
@@ -237,7 +238,7 @@ impl PreviewBuilder<'_> {
         let source = UploadSource::open(&self.layout, kind, self.input.clone(), self.schema, self.now_ms)?;
         let header_line_count = if self.layout.is_read_whole { 0 } else { self.input.lines_read() };
         let mut reader = UploadReader::new(self.layout.clone(), kind, &self.head, header_line_count)?;
-        reader.attribute_formats = self.sample(source);
+        self.sample(source, &mut reader.attribute_formats);
         if let Some(error) = self.read_error.take() {
             return Err(error);
         }
@@ -368,31 +369,23 @@ impl PreviewBuilder<'_> {
             .with_hint("import it with `docent import`")
     }
 
-    /// Adds the first rows to the preview, and returns the formats that they suggest for attributes.
-    fn sample(&mut self, source: UploadSource) -> AttributeFormats {
+    /// Adds the first rows to the preview, and sets the `formats` that they suggest for attributes.
+    fn sample(&mut self, source: UploadSource, formats: &mut AttributeFormats) {
         let declared = &self.schema.attributes;
         match source {
-            UploadSource::Events(source) => {
-                self.sample_events(source);
-                AttributeFormats::default()
-            }
-            UploadSource::Orders(source) => {
-                self.sample_orders(*source);
-                AttributeFormats::default()
-            }
+            UploadSource::Events(source) => self.sample_events(source),
+            UploadSource::Orders(source) => self.sample_orders(*source),
             UploadSource::Items(source) => {
-                let (records, formats) = self.sample_entities(source);
+                let records = self.sample_entities(source, formats);
                 let states = records.into_iter().filter_map(|item| ItemState::try_from(item).ok());
                 let shown = states.map(|state| items::Item::from_state(state, &declared.items));
                 self.preview.items = shown.map(|item| items::Item { events: None, ..item }).collect();
-                formats
             }
             UploadSource::Users(source) => {
-                let (records, formats) = self.sample_entities(source);
+                let records = self.sample_entities(source, formats);
                 let states = records.into_iter().filter_map(|user| User::try_from(user).ok());
                 let shown = states.map(|user| users::User::from_state(user, &declared.users));
                 self.preview.users = shown.map(|user| users::User { events: None, ..user }).collect();
-                formats
             }
         }
     }
@@ -400,7 +393,6 @@ impl PreviewBuilder<'_> {
     fn sample_events(&mut self, mut source: impl ImportSource<Record = Event>) {
         let mut rows = self.read_sample(&mut source, PREVIEW_EVENTS);
         EventTypeMapper::new(self.schema).map_rows(&mut rows, &source.warnings());
-        self.personal_data_filter(&source).apply_to_rows(&mut rows);
         let events = self.summarize(&source, rows);
         self.describe_events(events);
     }
@@ -411,15 +403,10 @@ impl PreviewBuilder<'_> {
                 column.usage = ColumnUsage::Field;
             }
         }
-        let mut rows = self.read_sample(&mut source, PREVIEW_EVENTS);
-        self.personal_data_filter(&source).apply_to_rows(&mut rows);
+        let rows = self.read_sample(&mut source, PREVIEW_EVENTS);
         let rows = self.summarize(&source, rows);
         let orders = source.into_assembler().assemble(rows, &CatalogMatcher::default());
         self.describe_events(order_events(orders.iter().flat_map(|row| &row.record)));
-    }
-
-    fn personal_data_filter(&self, source: &impl ImportSource) -> PersonalDataFilter {
-        PersonalDataFilter::new(self.schema.attributes.users.clone(), source.warnings())
     }
 
     fn describe_events(&mut self, events: Vec<Event>) {
@@ -450,25 +437,20 @@ impl PreviewBuilder<'_> {
         show_events(&mut self.preview, events);
     }
 
-    /// Returns the records to show, and the formats that the whole sample suggests for the attributes.
-    fn sample_entities<T: ImportEntity>(
+    /// Returns the records to show, and sets the `formats` that the whole sample suggests for the attributes.
+    fn sample_entities<T: ReadableEntity>(
         &mut self,
-        mut source: impl ImportSource<Record = EntityUpdate<T>>,
-    ) -> (Vec<T>, AttributeFormats) {
+        mut source: EntitySource<T>,
+        formats: &mut AttributeFormats,
+    ) -> Vec<T> {
         let rows = self.read_sample(&mut source, PREVIEW_RECORDS);
         let declared = T::attribute_types(self.schema.attributes.clone());
         let records = rows.iter().filter_map(|row| row.record.as_ref().ok()).map(|update| &update.record);
-        let mut converter = AttributeConverter::for_records(
-            declared.clone(),
-            records,
-            self.layout.timestamp_parser(),
-            source.warnings(),
-        );
-        let formats = converter.formats();
+        let parser = self.layout.timestamp_parser();
+        let mut converter = AttributeConverter::for_records(declared.clone(), records, parser, source.warnings());
+        *formats = converter.formats();
 
-        let mut rows = converter.convert_rows(rows);
-        self.personal_data_filter(&source).apply_to_rows(&mut rows);
-        let updates = self.summarize(&source, rows);
+        let updates = self.summarize(&source, converter.convert_rows(rows));
         self.has_store_rows = updates.iter().any(|update| update.store_code.is_some());
         let descriptions = describe_attribute_types(updates.iter().map(|update| &update.record), &declared);
         if !descriptions.is_empty() {
@@ -480,7 +462,7 @@ impl PreviewBuilder<'_> {
         let names = updates.iter().flat_map(|update| update.record.attributes()).map(|(name, _)| name.as_str());
         self.preview.notes.extend(suggest_series(names).filter(|_| self.schema.series.is_none()));
         self.preview.notes.push("fields that the file lacks are kept; an empty cell or a null removes a value".into());
-        (updates.into_iter().take(SHOWN_ROWS).map(|update| update.record).collect(), formats)
+        updates.into_iter().take(SHOWN_ROWS).map(|update| update.record).collect()
     }
 
     /// Reads up to `max_rows` rows, and extrapolates how many the file has.
@@ -500,8 +482,10 @@ impl PreviewBuilder<'_> {
         rows
     }
 
-    /// Adds the source's notes and warnings and the rejected rows to the preview, and returns the other rows' records.
-    fn summarize<S: ImportSource>(&mut self, source: &S, rows: Vec<SourceRow<S::Record>>) -> Vec<S::Record> {
+    /// Adds the source's notes and warnings and the rejected rows to the preview, and returns the other rows' records
+    /// without their personal data.
+    fn summarize<S: ImportSource>(&mut self, source: &S, mut rows: Vec<SourceRow<S::Record>>) -> Vec<S::Record> {
+        PersonalDataFilter::new(self.schema.attributes.users.clone(), source.warnings()).apply_to_rows(&mut rows);
         let name_prefix = format!("{}: ", source.name());
         for note in source.plan_notes() {
             self.preview.notes.push(note.strip_prefix(&name_prefix).unwrap_or(&note).to_owned());

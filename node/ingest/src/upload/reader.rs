@@ -12,7 +12,6 @@ use crate::error::IngestError;
 use crate::events::JsonlEventSource;
 use crate::feeds;
 use crate::file::InputFile;
-use crate::item_files::ItemSource;
 use crate::nested::MAX_LIST_ELEMENTS;
 use crate::orders::{OrderAssembler, OrderRow, OrderRowSource};
 use crate::personal_data::{IdentifyingFields, PersonalDataFilter};
@@ -104,8 +103,8 @@ impl PartialEq for OrderChunk {
 pub(super) enum UploadSource {
     Events(Box<dyn ImportSource<Record = Event>>),
     Orders(Box<OrderRowSource>),
-    Items(ItemSource),
-    Users(Box<EntitySource<User>>),
+    Items(EntitySource<Item>),
+    Users(EntitySource<User>),
 }
 
 impl UploadLayout {
@@ -141,7 +140,7 @@ impl UploadSource {
                 UploadSource::Events(Box::new(JsonlEventSource::open(input, &options.dialect.map, defaults)?))
             }
             (ImportKind::Items, _) if layout.movielens_file == Some(MovieLensFile::Movies) => {
-                UploadSource::Items(Box::new(entities::open_movielens_movies(input)?))
+                UploadSource::Items(entities::open_movielens_movies(input)?)
             }
             (ImportKind::Items, format) => {
                 let is_table = format == UploadFormat::Csv;
@@ -155,12 +154,12 @@ impl UploadSource {
                 } else {
                     EntitySource::open(input, format, &options, &layout.plan)?
                 };
-                UploadSource::Items(Box::new(source))
+                UploadSource::Items(source)
             }
             (ImportKind::Users, format) => {
                 let collection = CollectionAttributes::default().with_declared(&schema.attributes.users);
                 let options = EntityReadOptions { collection, ..options };
-                UploadSource::Users(Box::new(EntitySource::open(input, format, &options, &layout.plan)?))
+                UploadSource::Users(EntitySource::open(input, format, &options, &layout.plan)?)
             }
         };
         Ok(source)

@@ -323,8 +323,8 @@ pub(crate) fn is_consumption_column(column: &str) -> bool {
 /// suggests an amount.
 pub(crate) fn is_rating_column(column: &str, is_mapped: bool) -> bool {
     let name = normalize_name(column);
-    let has_stem = |stems: &str| stems.split(' ').any(|stem| name.contains(stem));
-    has_stem("rating star score overall grade") || (is_mapped && !has_stem(names::AMOUNT_STEMS))
+    names::has_stem(&name, "rating star score overall grade")
+        || (is_mapped && !names::has_stem(&name, names::AMOUNT_STEMS))
 }
 
 /// Maps the fields and attributes that `--map` names. `header` is empty for a file without one.

@@ -3,7 +3,6 @@
 //! [`RejectReason`]: crate::row::RejectReason
 
 use std::fmt;
-use std::path::Path;
 
 /// The result of opening or reading a source.
 pub type Result<T, E = IngestError> = std::result::Result<T, E>;
@@ -30,12 +29,7 @@ impl IngestError {
         IngestError::Unreadable { message: message.into(), hint: None }
     }
 
-    /// Reports that the operating system failed to read `path`.
-    pub(crate) fn io(path: &Path, error: &std::io::Error) -> IngestError {
-        IngestError::unreadable(format!("cannot read {}: {error}", path.display()))
-    }
-
-    /// Reports that a source failed in the middle of reading. `name` is its name in messages.
+    /// Reports that the operating system failed to read a source. `name` is its name in messages.
     pub fn read_failed(name: &str, error: &std::io::Error) -> IngestError {
         IngestError::unreadable(format!("cannot read {name}: {error}"))
     }

@@ -4,7 +4,7 @@ use crate::columns::EVENT_FIELDS;
 use crate::escaping::unescape_csv_id;
 use crate::json::{self, JsonObject};
 use crate::numbers::NumberFormat;
-use crate::outcome::parse_verdict;
+use crate::outcome::parse_outcome;
 use crate::parquet::unreadable_reason;
 use crate::row::RejectReason;
 use crate::table::is_missing;
@@ -109,7 +109,7 @@ impl Cell<'_> {
         let number = match self.content() {
             Ok(text) if is_missing(text) && !text.eq_ignore_ascii_case("nan") => return Ok(None),
             Ok(text) => format.parse::<f32>(text).or_else(|problem| {
-                parse_verdict(text).filter(|_| text.starts_with(char::is_alphabetic)).ok_or(problem)
+                parse_outcome(text).filter(|_| text.starts_with(char::is_alphabetic)).map(f32::from).ok_or(problem)
             })?,
             Err(Value::Bool(is_yes)) => f32::from(*is_yes),
             #[allow(clippy::cast_possible_truncation, reason = "values are f32; what becomes infinite is refused")]

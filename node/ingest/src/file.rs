@@ -231,6 +231,14 @@ impl InputFile {
         Ok(lines.with_counter(self.lines_read.clone()))
     }
 
+    /// Returns the start of the text, without white space before it. A failure is left to the reader of the rows, which
+    /// reports it after those that precede it.
+    pub(crate) fn read_head(&self, max_bytes: u64) -> Result<String> {
+        let mut head = Vec::new();
+        let _ = self.lines()?.into_text().take(max_bytes).read_to_end(&mut head);
+        Ok(String::from_utf8_lossy(&head).trim_start_matches('\u{feff}').trim_start().to_owned())
+    }
+
     fn open_decompressed(&self) -> std::io::Result<Box<dyn Read + Send>> {
         if let Some(chunk) = &self.chunk {
             return Ok(Box::new(chunk.clone()));

@@ -151,7 +151,7 @@ impl InputPath {
     }
 
     pub(crate) fn read_error(&self, error: &io::Error) -> IngestError {
-        IngestError::io(&self.path, error)
+        IngestError::read_failed(&self.to_string(), error)
     }
 
     pub fn kind(&self) -> Result<PathKind> {

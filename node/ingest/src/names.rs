@@ -171,6 +171,11 @@ pub(crate) fn has(list: &str, name: &str) -> bool {
     list.split(' ').any(|listed| listed == name)
 }
 
+/// Returns true if `name` contains one of the `stems`.
+pub(crate) fn has_stem(name: &str, stems: &str) -> bool {
+    stems.split(' ').any(|stem| name.contains(stem))
+}
+
 /// Simplifies the name of a column, without Google's prefix `g:` and RecBole's type.
 pub(crate) fn normalize_name(name: &str) -> String {
     // RecBole calls the genres of a film its class. Without the type, the word is too vague to be a synonym.

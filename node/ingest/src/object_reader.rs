@@ -10,7 +10,6 @@ use crate::parquet::ParquetRows;
 use crate::plausibility::shell_quote;
 use crate::row::{RejectReason, SourceRow};
 use crate::sql_names::table_name;
-use std::io::Read;
 
 /// The number of bytes from which a JSON document is recognized.
 const HEAD_BYTES: u64 = 256;
@@ -82,11 +81,7 @@ pub(crate) fn reject_json_document(input: &InputFile) -> Result<()> {
     if input.is_parquet() {
         return Ok(());
     }
-    let mut head = Vec::new();
-    // The reader of the rows reports a failure, after the rows that precede it.
-    let _ = input.lines()?.into_text().take(HEAD_BYTES).read_to_end(&mut head);
-    let text = String::from_utf8_lossy(&head);
-    let text = text.trim_start_matches('\u{feff}').trim_start();
+    let text = input.read_head(HEAD_BYTES)?;
     let rest = text.get(1..).unwrap_or_default();
     let (content, filter) = if text.starts_with('[') && rest.trim_start().starts_with('{') {
         ("one JSON list", ".[]")

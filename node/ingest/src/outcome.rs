@@ -3,7 +3,7 @@
 use crate::cells::parse_flag;
 use crate::item_lists::IMPRESSION_TYPE;
 use crate::messages::shorten_quote;
-use crate::names::simplify;
+use crate::names::{has_stem, simplify};
 use crate::row::RejectReason;
 use crate::table::is_missing;
 use crate::time::parse_date;
@@ -12,11 +12,6 @@ use docent_proto::v1::Event;
 /// Parts of the names of columns in which a yes means that the user passed the item over.
 pub(crate) const NEGATIVE_STEMS: &str = "skip ignor dismiss bounce dislik reject notclick noclick nonclick unclick \
     notinterest uninterest notlike notrelevant irrelevant notwatch unwatch notopen unopen unread thumbsdown downvot";
-
-/// Returns true if `name` contains one of the `stems`, which spaces separate.
-pub(crate) fn has_stem(name: &str, stems: &str) -> bool {
-    stems.split(' ').any(|stem| name.contains(stem))
-}
 
 /// Reads a flag, or the word for yes or no in one of several languages.
 pub(crate) fn parse_yes_no(cell: &str) -> Option<bool> {
@@ -45,11 +40,6 @@ pub(crate) fn parse_outcome(cell: &str) -> Option<bool> {
         "down" | "thumbsdown" | "downvote" | "notrecommended" => Some(false),
         _ => parse_yes_no(cell),
     }
-}
-
-/// Reads a word for yes or no as the value 1 or 0.
-pub(crate) fn parse_verdict(cell: &str) -> Option<f32> {
-    parse_outcome(cell).map(f32::from)
 }
 
 /// Makes an impression of an event whose user did not act, according to its `cell` in `column`. An empty cell is a no.

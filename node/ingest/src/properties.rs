@@ -183,7 +183,9 @@ impl PropertyTableSource {
     /// a later pass.
     fn buffer_line(&mut self, pass: &mut TablePass, line: u64, cells: &[String]) -> Result<(), RejectReason> {
         let (_, table) = &self.tables[pass.file_index];
-        let timestamp_ms = self.options.timestamp_parser.parse_cell("timestamp", table.cell(cells, "timestamp"))?;
+        let time =
+            table.cell(cells, "timestamp").map_or(Ok(None), |text| self.options.timestamp_parser.parse_if_set(text));
+        let timestamp_ms = time.map_err(|message| RejectReason::for_field("timestamp", message))?;
         let required = |field| table.cell(cells, field).ok_or_else(|| RejectReason::for_field(field, "is empty"));
         let (item_id, property) = (required("item_id")?, required("property")?);
         self.unseen_mapped_properties.remove(property);

@@ -10,7 +10,6 @@
 mod written;
 
 use crate::messages::shorten_quote;
-use crate::row::RejectReason;
 use jiff::civil::{Date, DateTime};
 use jiff::fmt::{rfc2822, strtime};
 use jiff::tz::TimeZone;
@@ -228,12 +227,6 @@ impl TimestampParser {
     pub(crate) fn parse_if_set(&self, text: &str) -> Result<Option<i64>, String> {
         Ok(self.parse_time(text)?.ms_if_set())
     }
-
-    /// Parses an optional cell, and blames `field` if it is not a time.
-    pub(crate) fn parse_cell(&self, field: &str, cell: Option<&str>) -> Result<Option<i64>, RejectReason> {
-        let Some(text) = cell else { return Ok(None) };
-        self.parse_if_set(text).map_err(|message| RejectReason::for_field(field, message))
-    }
 }
 
 /// Parses a number in `unit`, or a date that can be read in only one way, to milliseconds since 1970.
@@ -437,7 +430,7 @@ mod tests {
     #[test]
     fn the_zero_time_of_go_is_a_missing_time() {
         for text in ["0001-01-01T00:00:00Z", "0001-01-01 00:00:00 +0000 UTC"] {
-            assert_eq!(TimestampParser::default().parse_cell("timestamp", Some(text)), Ok(None), "{text}");
+            assert_eq!(TimestampParser::default().parse_if_set(text), Ok(None), "{text}");
         }
     }
 

@@ -1,8 +1,7 @@
 //! Finds the columns that hold times.
 
-use super::names;
+use super::names::{self, has_stem};
 use super::sample::TableSample;
-use crate::outcome::has_stem;
 use crate::time::{self, TimestampUnit};
 
 /// The start of 1990.

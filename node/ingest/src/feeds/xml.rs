@@ -42,16 +42,9 @@ const REPEATED_ELEMENTS: [&str; 6] = [
 /// The name and the text of each child element of an item.
 type ItemElements = Vec<(String, String)>;
 
-fn read_head(input: &InputFile) -> Result<String> {
-    let mut head = Vec::new();
-    // A file that cannot be read this far fails again, with its line, when its rows are read.
-    let _ = input.lines()?.into_text().take(HEAD_BYTES).read_to_end(&mut head);
-    Ok(String::from_utf8_lossy(&head).trim_start_matches('\u{feff}').trim_start().to_owned())
-}
-
 /// Returns true if a text file starts like an XML document.
 pub(super) fn is_xml(input: &InputFile) -> Result<bool> {
-    let head = read_head(input)?;
+    let head = input.read_head(HEAD_BYTES)?;
     Ok(DOCUMENT_STARTS.iter().any(|start| head.starts_with(start)))
 }
 
@@ -179,7 +172,7 @@ pub(super) struct XmlItems {
 impl XmlItems {
     /// Starts at the beginning of the document. An encoding that the user has given overrides the declared one.
     pub(super) fn open(input: &InputFile, warnings: ImportWarnings) -> Result<XmlItems> {
-        let encoding = input.encoding().or(declared_encoding(&read_head(input)?));
+        let encoding = input.encoding().or(declared_encoding(&input.read_head(HEAD_BYTES)?));
         let text = input.clone().with_encoding(encoding).lines()?.into_text();
         let mut reader = NsReader::from_reader(text.take(MAX_PIECE_BYTES as u64));
         reader.config_mut().expand_empty_elements = true;

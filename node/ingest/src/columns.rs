@@ -304,6 +304,12 @@ pub(crate) fn is_item_id_name(name: &str) -> bool {
     names::has(names::ITEM_ID, name)
 }
 
+/// Finds a column as a map names it: by its exact name, or by its number counted from 1.
+pub(crate) fn find_by_name_or_number(header: &[String], column: &str) -> Option<usize> {
+    let by_number = || column.parse::<usize>().ok()?.checked_sub(1).filter(|index| *index < header.len());
+    header.iter().position(|name| name == column).or_else(by_number)
+}
+
 fn find_column(header: &[String], synonym: &str) -> Option<usize> {
     header.iter().position(|name| normalize_name(name) == synonym)
 }
@@ -317,8 +323,8 @@ pub(crate) fn is_consumption_column(column: &str) -> bool {
 /// suggests an amount.
 pub(crate) fn is_rating_column(column: &str, is_mapped: bool) -> bool {
     let name = normalize_name(column);
-    let has_stem = |stems: &str| stems.split(' ').any(|stem| name.contains(stem));
-    has_stem("rating star score overall grade") || (is_mapped && !has_stem(names::AMOUNT_STEMS))
+    names::has_stem(&name, "rating star score overall grade")
+        || (is_mapped && !names::has_stem(&name, names::AMOUNT_STEMS))
 }
 
 /// Maps the fields and attributes that `--map` names. `header` is empty for a file without one.

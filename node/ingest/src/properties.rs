@@ -114,8 +114,11 @@ impl PropertyTableSource {
         let item_map: Vec<_> = dialect.map.iter().filter(|mapped| !is_table_column(mapped)).cloned().collect();
         dialect.map.retain(is_table_column);
         let is_requested = dialect.map.iter().any(|(field, _)| field == "property");
-        let mut records = dialect.open_records(input)?;
-        match dialect.read_columns(input, &mut records, &columns::PROPERTY_FIELDS, &["item_id", "property", "value"]) {
+        let required = ["item_id", "property", "value"];
+        let columns = TableReader::open(input, &dialect, UploadFormat::Csv).and_then(|table| {
+            ColumnMapping::from_header(input.name(), &table.names, &columns::PROPERTY_FIELDS, &required, &dialect.map)
+        });
+        match columns {
             Ok(table) if is_requested || table.unmapped_columns().is_empty() => {
                 columns::check_map(&item_map, &columns::ITEM_FIELDS)?;
                 Ok(Some(table))
@@ -180,7 +183,9 @@ impl PropertyTableSource {
     /// a later pass.
     fn buffer_line(&mut self, pass: &mut TablePass, line: u64, cells: &[String]) -> Result<(), RejectReason> {
         let (_, table) = &self.tables[pass.file_index];
-        let timestamp_ms = self.options.timestamp_parser.parse_cell("timestamp", table.cell(cells, "timestamp"))?;
+        let time =
+            table.cell(cells, "timestamp").map_or(Ok(None), |text| self.options.timestamp_parser.parse_if_set(text));
+        let timestamp_ms = time.map_err(|message| RejectReason::for_field("timestamp", message))?;
         let required = |field| table.cell(cells, field).ok_or_else(|| RejectReason::for_field(field, "is empty"));
         let (item_id, property) = (required("item_id")?, required("property")?);
         self.unseen_mapped_properties.remove(property);

@@ -37,6 +37,9 @@ const MAX_BUDGET_DEBT: Duration = Duration::from_secs(60);
 /// Without any budget, an update still follows after this time, or after the next factor times the last one's duration.
 const OVERDUE_AGE: Duration = Duration::from_secs(5);
 const OVERDUE_COST_FACTOR: u32 = 32;
+/// Once a shard has had no write for this long, an update needs no budget. After an import, the results would otherwise
+/// stay outdated for minutes, and their baseline would keep a second copy of the store on the disk.
+const QUIET_TIME: Duration = Duration::from_secs(30);
 /// The number of changed users that are remembered. With more, the whole shard is counted again.
 const MAX_CHANGED_USERS: usize = 100_000;
 /// The number of users whose changes may be added to the table on the serving thread.
@@ -50,8 +53,26 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct LiveResults {
     changes: parking_lot::Mutex<PendingChanges>,
+    latest_write: parking_lot::Mutex<LatestWrite>,
     /// `None` on a follower, and until a leader has counted its shard.
     counted: Arc<tokio::sync::Mutex<Option<CountedResults>>>,
+}
+
+/// A replica's applied index, and the monotonic time at which the updater first saw it.
+#[derive(Default)]
+struct LatestWrite {
+    applied_index: u64,
+    seen_at: Duration,
+}
+
+impl LatestWrite {
+    /// Records the applied index, and returns true if it has been the same for [`QUIET_TIME`].
+    fn is_quiet(&mut self, applied_index: u64, now: Duration) -> bool {
+        if applied_index != self.applied_index {
+            *self = LatestWrite { applied_index, seen_at: now };
+        }
+        now >= self.seen_at + QUIET_TIME
+    }
 }
 
 struct CountedResults {
@@ -251,9 +272,11 @@ impl ResultRules {
 }
 
 impl ResultsBaseline {
-    /// Without `changes` an update costs nothing, so it does not wait for the budget.
-    fn is_update_due(&self, applied_index: u64, changes: &PendingChanges, now: Duration) -> bool {
-        let has_budget = self.paid_until <= now + MAX_BUDGET_DEBT || changes.is_unchanged_since(self.applied_index);
+    /// An update without changes costs nothing, and that of a quiet shard is its last. Neither waits for the budget.
+    fn is_update_due(&self, applied_index: u64, live: &LiveResults, now: Duration) -> bool {
+        let is_quiet = live.latest_write.lock().is_quiet(applied_index, now);
+        let is_unchanged = live.changes.lock().is_unchanged_since(self.applied_index);
+        let has_budget = self.paid_until <= now + MAX_BUDGET_DEBT || is_unchanged || is_quiet;
         has_budget && (applied_index > self.applied_index || now >= self.taken_at + BASELINE_RENEWAL_AGE)
     }
 
@@ -342,7 +365,7 @@ impl ResultsUpdater {
         let now = self.clock.monotonic();
         let previous = live.baseline().await;
         let applied_index = replica.group.applied_index();
-        if previous.as_ref().is_some_and(|previous| !previous.is_update_due(applied_index, &live.changes.lock(), now)) {
+        if previous.as_ref().is_some_and(|previous| !previous.is_update_due(applied_index, live, now)) {
             return Ok(());
         }
         ensure_not_restoring(replica)?;

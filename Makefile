@@ -23,7 +23,8 @@ help: ## List the targets
 	printf '\nOther targets:\n'
 	describe '[a-z0-9-]+' | grep -v $(foreach target,$(EVERYDAY_TARGETS),-e '^  $(target) ') | sort
 
-# Without the features `kafka` and `database`, which take minutes to compile. zstd would inline even without optimisation.
+# Without the features `kafka`, `database` and `encoder`, which take minutes to compile. zstd would inline even without
+# optimisation.
 demo: ## Start six processes, import, train, recommend, kill a node. DATA=DIR for MovieLens, KEEP=1 to leave it running
 	@echo "docent: the first build takes about 5 minutes on two cores. Besides Rust, it needs only a C++ compiler and make."
 	.ci/setup demo

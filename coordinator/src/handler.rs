@@ -196,6 +196,9 @@ impl CoordinatorHandler {
                     _ => Ok(self.metadata_index_response()),
                 }
             }
+            CoordinatorRequest::SetTextEncoder(encoder) => {
+                self.propose_update(CoordinatorCommand::SetTextEncoder(encoder), deadline).await
+            }
             CoordinatorRequest::GetMetadataIndex => {
                 self.proposer.check_leader()?;
                 self.proposer.wait_until_current(deadline.remaining()).await?;
@@ -892,6 +895,7 @@ request_names! {
     CoordinatorRequest::RestoreServingRecord(_) => "restore_serving_record",
     CoordinatorRequest::ChangeCollections(_) => "change_collections",
     CoordinatorRequest::ChangeModelUploads(_) => "change_model_uploads",
+    CoordinatorRequest::SetTextEncoder(_) => "set_text_encoder",
     CoordinatorRequest::GetMetadataIndex => "get_metadata_index",
     CoordinatorRequest::AtPosition { .. }
     | CoordinatorRequest::InCollection { .. }

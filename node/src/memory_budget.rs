@@ -1,7 +1,7 @@
 //! Divides a node's memory budget among its caches and buffers.
 //!
 //! Each part gets a fixed share of the budget, up to a ceiling. The shares add up to less than half. The rest is for the
-//! process itself, the items and models, and a training job.
+//! process itself, the items and models, text encoders, and a training job.
 
 use crate::settings::NodeSettings;
 use docent_gateway::gateway::pool::public_memory_bytes;
@@ -81,6 +81,11 @@ impl MemoryParts {
             ("training_items", self.training_items),
         ]
     }
+}
+
+/// Returns the most memory that all text encoders together may take. Unlike a cache, they take only what they need.
+pub(crate) fn encoder_bytes(settings: &NodeSettings) -> u64 {
+    settings.memory_budget_bytes.map_or(u64::MAX, |budget_bytes| budget_bytes / 4)
 }
 
 /// Lowers the settings of single parts to their shares of the budget, and returns the limits of all parts.

@@ -12,6 +12,7 @@ use crate::handlers::statistics::{CollectorService, StatisticsService};
 use crate::housekeeping::browser_quota::{BrowserEventTrimmer, UsersNearQuota};
 use crate::housekeeping::collection_monitor::{self, CollectionMonitor};
 use crate::housekeeping::disk_monitor;
+use crate::housekeeping::encoder_service::EncoderService;
 use crate::housekeeping::erasure_list::ErasureListTask;
 use crate::housekeeping::erasure_list_refresh::{ListChangeService, keep_erasure_lists_current};
 use crate::housekeeping::event_expiry::EventExpiry;
@@ -21,6 +22,7 @@ use crate::housekeeping::recommendation_expiry::RecommendationExpiry;
 use crate::housekeeping::scheduled_backup::{BackupWriter, ScheduledBackupTask};
 use crate::housekeeping::split::SplitDriver;
 use crate::housekeeping::store_rewrite::StoreRewriter;
+use crate::housekeeping::text_encoding::TextEncoding;
 use crate::housekeeping::user_vector_cleanup::UserVectorCleanup;
 use crate::internal_error;
 use crate::live_counts::experiments::{EnrollmentSweeper, ExperimentCountCache};
@@ -34,12 +36,14 @@ use crate::membership::peer_metadata::{PeerMetadataPoller, PeerMetadataService};
 use crate::membership::registration::{NodeRegistration, WARNING_INTERVAL};
 use crate::membership::stored_metadata::read_stored_metadata;
 use crate::membership::{data_key, query_tls, stale_data_dir};
-use crate::memory_budget::{MemoryParts, apply_budget};
+use crate::memory_budget::{MemoryParts, apply_budget, encoder_bytes};
 use crate::models::part_cleanup;
 use crate::models::part_store::{PartStore, PartsHandler};
 use crate::models::product_refresher::ProductRefresher;
 use crate::models::scratch_space::DiskScratchSpace;
 use crate::models::staging::{CONCURRENT_BUILDS, ModelStager};
+use crate::models::text_encoders::{EncoderDependencies, LocalEncoders};
+use crate::queries::text_embedding::TextEmbedder;
 use crate::queries::user_query::UserQueryServiceFactory;
 use crate::replicas::local_collection::{LocalCollection, LocalCollections};
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
@@ -86,6 +90,7 @@ use docent_train::TrainingWorker;
 use docent_train::algorithm::TrainableAlgorithms;
 use docent_types::item::ItemState;
 use docent_types::metadata::ClusterMetadata;
+use docent_types::text_encoder::runtime::{EncoderLimits, EncoderRuntime};
 use docent_types::training::{AlgorithmRegistry, RawSettings, TrainSettings};
 use docent_types::{CollectionId, Error, ErrorKind, NodeId, ReplicaId, Result};
 use futures::future::BoxFuture;
@@ -140,6 +145,8 @@ const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 const RESERVED_FILE_DESCRIPTORS: usize = 256;
 /// A replica whose last contact with its leader is older than this counts as stale, and marks its results so.
 const STALE_AFTER_MS: u64 = 1_000;
+/// The least niceness of the threads that encode items. Beside one busy thread, it leaves them a tenth of a processor.
+const MIN_ENCODER_NICENESS: u8 = 10;
 /// Maximum rounds of leadership transfers at shutdown.
 const MAX_LEADERSHIP_TRANSFER_ROUNDS: usize = 3;
 
@@ -170,6 +177,7 @@ struct NodeDependencies {
     data_key: DataKey,
     /// The query port's certificate, unless it uses the cluster's own.
     certificate_files: Option<Arc<CertificateFiles>>,
+    encoder_runtime: Option<Arc<dyn EncoderRuntime>>,
     query_server: Arc<dyn QueryServer>,
     supervisor: Supervisor,
     platform: Platform,
@@ -271,7 +279,7 @@ impl CollectionTaskSpawner {
 impl Node {
     /// Starts a node on `platform`: opens its data directory, joins the cluster, and starts serving. Replicas are
     /// opened in the background, and the gateway reports the node as not ready until they have caught up. A new node
-    /// waits for the coordinators without a time limit.
+    /// waits for the coordinators without a time limit. Without an `encoder_runtime`, it cannot run text encoders.
     ///
     /// # Errors
     /// Fails if the settings are invalid, a port is in use, the data directory is unusable, or the node is rejected.
@@ -281,9 +289,10 @@ impl Node {
         supervisor: Supervisor,
         metrics: Option<MetricsExporter>,
         query_server: Arc<dyn QueryServer>,
+        encoder_runtime: Option<Arc<dyn EncoderRuntime>>,
     ) -> BoxFuture<'static, Result<Node>> {
         // An unboxed future would be compiled again in each crate that awaits it.
-        Box::pin(Self::join_and_serve(settings, platform, supervisor, metrics, query_server))
+        Box::pin(Self::join_and_serve(settings, platform, supervisor, metrics, query_server, encoder_runtime))
     }
 
     async fn join_and_serve(
@@ -292,6 +301,7 @@ impl Node {
         supervisor: Supervisor,
         metrics: Option<MetricsExporter>,
         query_server: Arc<dyn QueryServer>,
+        encoder_runtime: Option<Arc<dyn EncoderRuntime>>,
     ) -> Result<Node> {
         settings.validate()?;
         let configured_budget_bytes = settings.memory_budget_bytes;
@@ -360,6 +370,7 @@ impl Node {
             configured_budget_bytes,
             data_key,
             certificate_files,
+            encoder_runtime,
             query_server,
             supervisor,
             platform,
@@ -538,8 +549,9 @@ impl NodeDependencies {
 
         // The internal port.
         let user_queries = self.build_user_query_service(&shared);
+        let encoder_service = self.start_text_encoders(&shared, &gateway);
         let worker = Arc::new(self.build_training_worker(&shared, &user_queries, &gateway)?);
-        let handlers = self.build_rpc_handlers(&shared, &gateway, user_queries, worker.clone());
+        let handlers = self.build_rpc_handlers(&shared, &gateway, user_queries, worker.clone(), encoder_service);
         for (service, handler) in &handlers {
             self.peers.serve_locally(*service, handler.clone());
         }
@@ -686,6 +698,37 @@ impl NodeDependencies {
         TrainingWorker::new(options, dependencies).map_err(internal_error)
     }
 
+    /// Spawns the tasks that load text encoders and encode items, and returns the service that reports on them.
+    fn start_text_encoders(&self, shared: &SharedComponents, gateway: &Gateway) -> EncoderService {
+        let threads = self.platform.threads;
+        let limits = EncoderLimits {
+            memory_bytes: encoder_bytes(&self.settings),
+            threads: match self.settings.train.threads {
+                0 => threads.parallelism().div_ceil(2),
+                configured => configured,
+            },
+            niceness: self.settings.train.niceness.max(MIN_ENCODER_NICENESS),
+        };
+        let encoders = Arc::new(LocalEncoders::new(EncoderDependencies {
+            node: shared.node_id,
+            runtime: self.encoder_runtime.clone(),
+            limits,
+            part_store: shared.part_store.clone(),
+            peer_client: shared.peer_client.clone(),
+            cluster_metadata: shared.cluster_metadata.clone(),
+            threads,
+        }));
+        let replicas = shared.replicas.clone();
+        let loading = encoders.clone().run(replicas.clone(), self.recent_alerts.clone());
+        self.supervisor.spawn_cancellable("text encoders", OnExit::Fatal, loading);
+
+        let alerts = self.recent_alerts.clone();
+        let encoding =
+            Arc::new(TextEncoding::new(replicas.clone(), encoders.clone(), gateway.clone(), alerts, threads));
+        self.supervisor.spawn_cancellable("text encoding", OnExit::Fatal, encoding.clone().run());
+        EncoderService { replicas, encoders, encoding }
+    }
+
     fn build_user_query_service(&self, shared: &SharedComponents) -> Arc<UserQueryServiceFactory> {
         Arc::new(UserQueryServiceFactory {
             node: shared.node_id,
@@ -706,6 +749,7 @@ impl NodeDependencies {
         gateway: &Gateway,
         user_queries: Arc<UserQueryServiceFactory>,
         worker: Arc<TrainingWorker>,
+        encoder_service: EncoderService,
     ) -> Vec<(ServiceId, Arc<dyn RpcHandler>)> {
         let serving = &self.settings.serving;
         if !serving.disabled_scoring.is_empty() {
@@ -721,6 +765,7 @@ impl NodeDependencies {
             shared.training_snapshots.clone(),
             shared.collections.clone(),
             popularity_counter,
+            TextEmbedder { collections: shared.collections.clone(), encoders: encoder_service.encoders.clone() },
             gateway.flood_throttle().clone(),
             &self.platform,
         );
@@ -735,6 +780,7 @@ impl NodeDependencies {
             (ServiceId::Collector, Arc::new(CollectorService(gateway.clone()))),
             (ServiceId::HeldLists, Arc::new(HeldListService(gateway.clone()))),
             (ServiceId::ListChanges, Arc::new(ListChangeService(shared.replicas.clone()))),
+            (ServiceId::TextEncoders, Arc::new(encoder_service)),
             (ServiceId::Examples, Arc::new(ExampleService { worker: worker.clone(), threads })),
             (ServiceId::Export, Arc::new(ExportService::new(shared.replicas.clone(), user_queries))),
             (ServiceId::MetadataWatch, Arc::new(PeerMetadataService(shared.cluster_metadata.clone()))),

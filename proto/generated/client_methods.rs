@@ -195,7 +195,19 @@ pub fn activate_model(&mut self, request: impl IntoRequest<crate::v1::ActivateMo
 pub fn rollback_model(&mut self, request: impl IntoRequest<crate::v1::RollbackModelRequest>) -> GrpcCall<crate::v1::ActivateModelResponse> {
     self.unary("/docent.v1.Docent/RollbackModel", request.into_request())
 }
-#[doc = " Opens an upload of item vectors or of a ranker.\n"]
+#[doc = " Returns the collection's text encoder, and how far it has got.\n"]
+pub fn get_encoder(&mut self, request: impl IntoRequest<crate::v1::GetEncoderRequest>) -> GrpcCall<crate::v1::EncoderStatus> {
+    self.unary("/docent.v1.Docent/GetEncoder", request.into_request())
+}
+#[doc = " Checks an upload, and makes it the collection's text encoder. Repeating the call changes nothing.\n"]
+pub fn set_encoder(&mut self, request: impl IntoRequest<crate::v1::SetEncoderRequest>) -> GrpcCall<crate::v1::EncoderStatus> {
+    self.unary("/docent.v1.Docent/SetEncoder", request.into_request())
+}
+#[doc = " Makes later jobs train without a text encoder. Stored versions keep theirs.\n"]
+pub fn remove_encoder(&mut self, request: impl IntoRequest<crate::v1::RemoveEncoderRequest>) -> GrpcCall<crate::v1::EncoderStatus> {
+    self.unary("/docent.v1.Docent/RemoveEncoder", request.into_request())
+}
+#[doc = " Opens an upload of item vectors, a ranker or a text encoder.\n"]
 pub fn start_model_upload(&mut self, request: impl IntoRequest<crate::v1::StartModelUploadRequest>) -> GrpcCall<crate::v1::ModelUpload> {
     self.unary("/docent.v1.Docent/StartModelUpload", request.into_request())
 }

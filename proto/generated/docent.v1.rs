@@ -2230,10 +2230,10 @@ pub struct ModelImport {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StartModelUploadRequest {
-    /// `vectors` or `ranker`.
+    /// `vectors`, `ranker` or `encoder`.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
-    /// The number of values in each vector, 1 to 1,024. A ranker does not take it.
+    /// The number of values in each vector, 1 to 1,024. Only vectors take it.
     #[prost(uint32, optional, tag = "2")]
     pub dim: ::core::option::Option<u32>,
     /// A note of at most 256 bytes on where the model comes from.
@@ -2263,7 +2263,7 @@ pub struct PutModelChunkRequest {
     /// The item of each vector. A ranker has none.
     #[prost(string, repeated, tag = "3")]
     pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A piece of the ranker's file, or one vector after the other as little-endian 32-bit floats.
+    /// A piece of a ranker's file or of an encoder's package, or one vector after the other as little-endian 32-bit floats.
     #[prost(bytes = "bytes", tag = "4")]
     pub data: ::prost::bytes::Bytes,
 }
@@ -2294,6 +2294,52 @@ pub struct RankerSamples {
     /// One for each of 1 to 10,000 rows.
     #[prost(double, repeated, tag = "3")]
     pub scores: ::prost::alloc::vec::Vec<f64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetEncoderRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetEncoderRequest {
+    /// An upload of the kind `encoder`.
+    #[prost(uint64, tag = "1")]
+    pub upload: u64,
+    /// The number of chunks that were sent.
+    #[prost(uint32, tag = "2")]
+    pub chunks: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveEncoderRequest {}
+/// A sentence model that turns items' titles and descriptions into vectors.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Encoder {
+    /// The hash of its files, in hexadecimal.
+    #[prost(string, tag = "1")]
+    pub hash: ::prost::alloc::string::String,
+    /// The uploader's note on where it comes from.
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+    /// The number of values in each vector.
+    #[prost(uint32, tag = "3")]
+    pub dim: u32,
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EncoderStatus {
+    /// The encoder that the next job will use, if there is one.
+    #[prost(message, optional, tag = "1")]
+    pub encoder: ::core::option::Option<Encoder>,
+    /// The encoder of the live version, if it has one.
+    #[prost(message, optional, tag = "2")]
+    pub live_encoder: ::core::option::Option<Encoder>,
+    /// True if `encoder` has encoded every item.
+    #[prost(bool, tag = "3")]
+    pub is_complete: bool,
+    /// The number of items that are known to wait for it.
+    #[prost(uint64, tag = "4")]
+    pub waiting_items: u64,
+    /// Why it cannot go on.
+    #[prost(string, optional, tag = "5")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ModelPart {
@@ -4266,6 +4312,9 @@ pub struct ServingStatePage {
     /// True if the record is that of an API key.
     #[prost(bool, tag = "4")]
     pub is_api_key: bool,
+    /// The chunks of the text encoders in the record, which the backup needs like the parts of a version.
+    #[prost(message, repeated, tag = "5")]
+    pub encoder_parts: ::prost::alloc::vec::Vec<ModelPart>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupModelPartRequest {

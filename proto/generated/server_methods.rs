@@ -50,6 +50,9 @@ async fn get_cluster(&self, request: crate::v1::GetClusterRequest) -> GrpcResult
 async fn list_models(&self, request: crate::v1::ListModelsRequest) -> GrpcResult<crate::v1::ListModelsResponse>;
 async fn activate_model(&self, request: crate::v1::ActivateModelRequest) -> GrpcResult<crate::v1::ActivateModelResponse>;
 async fn rollback_model(&self, request: crate::v1::RollbackModelRequest) -> GrpcResult<crate::v1::ActivateModelResponse>;
+async fn get_encoder(&self, request: crate::v1::GetEncoderRequest) -> GrpcResult<crate::v1::EncoderStatus>;
+async fn set_encoder(&self, request: crate::v1::SetEncoderRequest) -> GrpcResult<crate::v1::EncoderStatus>;
+async fn remove_encoder(&self, request: crate::v1::RemoveEncoderRequest) -> GrpcResult<crate::v1::EncoderStatus>;
 async fn start_model_upload(&self, request: crate::v1::StartModelUploadRequest) -> GrpcResult<crate::v1::ModelUpload>;
 async fn put_model_chunk(&self, request: crate::v1::PutModelChunkRequest) -> GrpcResult<crate::v1::PutModelChunkResponse>;
 async fn import_model(&self, request: crate::v1::ImportModelRequest) -> GrpcResult<crate::v1::Job>;
@@ -173,6 +176,9 @@ Some(match path {
 "/docent.v1.Docent/ListModels" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_models(decode_request(bytes)?)))),
 "/docent.v1.Docent/ActivateModel" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.activate_model(decode_request(bytes)?)))),
 "/docent.v1.Docent/RollbackModel" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.rollback_model(decode_request(bytes)?)))),
+"/docent.v1.Docent/GetEncoder" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_encoder(decode_request(bytes)?)))),
+"/docent.v1.Docent/SetEncoder" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.set_encoder(decode_request(bytes)?)))),
+"/docent.v1.Docent/RemoveEncoder" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.remove_encoder(decode_request(bytes)?)))),
 "/docent.v1.Docent/StartModelUpload" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.start_model_upload(decode_request(bytes)?)))),
 "/docent.v1.Docent/PutModelChunk" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.put_model_chunk(decode_request(bytes)?)))),
 "/docent.v1.Docent/ImportModel" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.import_model(decode_request(bytes)?)))),

@@ -281,7 +281,7 @@ pub async fn run_coordinator(
 pub async fn run_node(handle: MemberHandle, settings: docent_node::NodeSettings, platform: Platform) {
     let supervisor = Supervisor::new();
     let started = tokio::select! {
-        started = Node::start(settings, platform, supervisor.clone(), None, Arc::new(ApiServer::default())) => started,
+        started = Node::start(settings, platform, supervisor.clone(), None, Arc::new(ApiServer::default()), None) => started,
         reason = supervisor.wait_fatal() => return handle.record_exit(ProcessExit::Fatal(reason)),
     };
     let node = match started {

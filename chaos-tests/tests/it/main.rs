@@ -123,6 +123,7 @@ mod storage;
 mod stored_recommendation_export;
 mod strangers;
 mod support;
+mod text_encoder;
 mod titles;
 mod traces;
 mod training;

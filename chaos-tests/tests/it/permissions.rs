@@ -176,6 +176,9 @@ const MATRIX: &str = "
     POST /v1/model-uploads                         | train
     POST /v1/model-uploads/{upload}/chunks         | train
     POST /v1/model-uploads/{upload}:import         | train
+    GET /v1/encoder                                | train operate
+    PUT /v1/encoder                                |
+    DELETE /v1/encoder                             |
     ListJobs                                       | train operate
     GetJob                                         | train operate
     StartTraining                                  | train
@@ -193,6 +196,9 @@ const MATRIX: &str = "
     StartModelUpload                               | train
     PutModelChunk                                  | train
     ImportModel                                    | train
+    GetEncoder                                     | train operate
+    SetEncoder                                     |
+    RemoveEncoder                                  |
 
     POST /v1/experiments                           | train
     GET /v1/experiments                            | train operate personal-data

@@ -2,7 +2,7 @@
 
 use crate::collection_flag;
 use crate::commands::{
-    apply, audience, backup, check, collections, completions, connect, data_key, data_quality, demo, evaluate,
+    apply, audience, backup, check, collections, completions, connect, data_key, data_quality, demo, encoder, evaluate,
     experiments, export, features, generate, import, imports, items, jobs, keys, manpages, models, placement, profile,
     purge, recommend, recover, report, results, rows, scenario, schedule, schema, secret, setup, status, train, tune,
     up, upgrade, users, verify,
@@ -15,9 +15,11 @@ use crate::member_flags::{CheckArgs, ConfigCommand, DataDirCommand, MemberArgs};
 use crate::output;
 use crate::path_arguments;
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use docent_types::text_encoder::runtime::EncoderRuntime;
 use futures::future::LocalBoxFuture;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A recommender you run like a database: one binary, several machines, no other servers.
@@ -140,6 +142,11 @@ enum CliCommand {
     /// Show or change the schema of event types and attributes
     #[command(subcommand)]
     Schema(schema::SchemaCommand),
+    /// Show, set or remove the sentence model that encodes items' texts
+    Encoder {
+        #[command(subcommand)]
+        command: Option<encoder::EncoderCommand>,
+    },
     /// List, import, activate or roll back model versions
     Models {
         #[command(subcommand)]
@@ -188,6 +195,8 @@ pub trait BinaryCommands {
     fn version_text(&self) -> String;
     /// Returns true for a build that is too slow for production, which servers then say when they start.
     fn is_unoptimised(&self) -> bool;
+    /// Returns the library that runs text encoders, or `None` if the build has left it out.
+    fn encoder_runtime(&self) -> Option<Arc<dyn EncoderRuntime>>;
     /// Runs `docent coordinator`.
     fn run_coordinator<'a>(&self, flags: &'a GlobalFlags, args: &'a MemberArgs) -> CommandFuture<'a>;
     /// Runs `docent node`.
@@ -313,6 +322,9 @@ async fn dispatch(cli: Cli, binary: &dyn BinaryCommands) -> Result<()> {
         CliCommand::Cancel(args) => train::run_cancel(flags, &args).await,
         CliCommand::Schedule(command) => schedule::run(flags, &command).await,
         CliCommand::Schema(command) => schema::run(flags, &command).await,
+        CliCommand::Encoder { command } => {
+            encoder::run(flags, command.unwrap_or(encoder::EncoderCommand::Show), binary).await
+        }
         CliCommand::Models { command } => models::run(flags, &command.unwrap_or(models::ModelsCommand::List)).await,
         CliCommand::Experiments { command } => {
             experiments::run(flags, command.unwrap_or(experiments::ExperimentsCommand::List)).await

@@ -13,7 +13,10 @@ pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
         "Manage data",
         &["import", "imports", "connect", "data-quality", "export", "schema", "users", "items", "generate"],
     ),
-    ("Train models", &["train", "jobs", "cancel", "models", "evaluate", "report", "tune", "schedule", "experiments"]),
+    (
+        "Train models",
+        &["train", "jobs", "cancel", "models", "encoder", "evaluate", "report", "tune", "schedule", "experiments"],
+    ),
     (
         "Recommend",
         &[

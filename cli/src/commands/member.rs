@@ -4,6 +4,7 @@ use crate::build_info;
 use crate::member_settings::{self, LoadedSettings};
 use crate::trace_export::TraceExport;
 use docent_backup::scheduled::write_scheduled_backup;
+use docent_commands::cli::BinaryCommands;
 use docent_commands::error::{CliError, ExitStatusCode, Result};
 use docent_commands::global_flags::GlobalFlags;
 use docent_commands::member_flags::MemberArgs;
@@ -79,6 +80,7 @@ pub async fn run_node(flags: &GlobalFlags, args: &MemberArgs) -> Result<()> {
         supervisor.clone(),
         Some(metrics),
         Arc::new(ApiServer { console_files: docent_console::files() }),
+        super::DocentBinary.encoder_runtime(),
     );
     let start = async {
         let node = start.await?;

@@ -12,7 +12,9 @@ use docent_commands::database_flags::{ConnectDatabaseArgs, DatabaseFlags, Databa
 use docent_commands::error::Result;
 use docent_commands::global_flags::GlobalFlags;
 use docent_commands::member_flags::{CheckArgs, DataDirCommand, MemberArgs};
+use docent_types::text_encoder::runtime::EncoderRuntime;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// Supplies these commands to the command line.
 pub struct DocentBinary;
@@ -24,6 +26,16 @@ impl BinaryCommands for DocentBinary {
 
     fn is_unoptimised(&self) -> bool {
         cfg!(unoptimised)
+    }
+
+    #[cfg(feature = "encoder")]
+    fn encoder_runtime(&self) -> Option<Arc<dyn EncoderRuntime>> {
+        Some(Arc::new(docent_encoder::BertRuntime))
+    }
+
+    #[cfg(not(feature = "encoder"))]
+    fn encoder_runtime(&self) -> Option<Arc<dyn EncoderRuntime>> {
+        None
     }
 
     fn run_coordinator<'a>(&self, flags: &'a GlobalFlags, args: &'a MemberArgs) -> CommandFuture<'a> {

@@ -282,6 +282,8 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<docent_proto::internal::collector::UnusedTotal>(),
         layout::<docent_proto::internal::held_lists::StoreHeldListsRequest>(),
         layout::<docent_proto::internal::list_changes::ListChanges>(),
+        layout::<docent_proto::internal::text_encoders::EncoderRequest>(),
+        layout::<docent_proto::internal::text_encoders::EncodingProgress>(),
         // Types that messages carry as opaque bytes.
         layout::<(Vec<f32>, GraphQuery)>(),
         layout::<ItemPayloadKind>(),

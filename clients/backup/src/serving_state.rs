@@ -1,5 +1,5 @@
-//! Downloads and restores the *serving state*: the live model, the experiments with the versions of their arms, and the
-//! API keys.
+//! Downloads and restores the *serving state*: the live model, the experiments with the versions of their arms, the
+//! text encoders and the API keys.
 //!
 //! The nodes encrypt and decrypt all of it. A model part is streamed in pages of 1 MiB, and has a file of its own.
 
@@ -92,6 +92,7 @@ async fn download_once(
     }
     let models = pages.iter().filter_map(|page| page.model.as_ref());
     let parts = models.flat_map(|model| model.parts.iter().chain(&model.global));
+    let parts = parts.chain(pages.iter().flat_map(|page| &page.encoder_parts));
     let parts: BTreeMap<String, u64> = parts.map(|part| (part.hash.clone(), part.bytes)).collect();
 
     let mut progress = observer.start_step("backing up models", parts.values().sum());

@@ -58,13 +58,24 @@ impl<'a> ModelUploader<'a> {
         Ok(())
     }
 
-    /// Sends a ranker's file.
+    /// Sends a ranker's file, or the next piece of a text encoder's package.
     pub async fn add_file(&mut self, file: &[u8]) -> Result<(), Error> {
         for piece in file.chunks(self.upload.max_chunk_bytes.max(1) as usize) {
             self.data.extend_from_slice(piece);
             self.send_chunk().await?;
         }
         Ok(())
+    }
+
+    /// Returns the most bytes that [`Self::add_file`] sends in one chunk.
+    pub fn max_chunk_bytes(&self) -> usize {
+        self.upload.max_chunk_bytes as usize
+    }
+
+    /// Makes the upload the collection's text encoder. A node loads the model first, which `timeout` must allow for.
+    pub async fn set_encoder(self, timeout: std::time::Duration) -> Result<v1::EncoderStatus, Error> {
+        let request = v1::SetEncoderRequest { upload: self.id(), chunks: self.sent_chunks };
+        self.cluster.with_timeout(timeout).call_with_retries(GrpcClient::set_encoder, &request).await
     }
 
     /// Sends the last chunk, and returns the queued job. A ranker requires `samples`.

@@ -59,7 +59,7 @@ enumerations! {
     /// Lifecycle stage of a model. Replicas fetch a `validated` model, a `staged` one can be activated, the `live`
     /// one serves recommendations, and a `retired` one was live earlier.
     ModelState: metadata::ModelState;
-    /// What an upload holds: item vectors, or the model file of a ranker from LightGBM or XGBoost.
+    /// What an upload holds: item vectors, the model file of a ranker from LightGBM or XGBoost, or a text encoder.
     ModelImportKind: docent_types::model_import::ModelImportKind;
     /// State of a job. A `queued` job waits for the job before it.
     JobState: metadata::JobState;

@@ -108,7 +108,11 @@ fn scores_belong_to_candidates() -> Value {
 }
 
 fn only_vectors_have_dim() -> Value {
-    any_of([all_of([equals("kind", "vectors"), has("dim")]), all_of([equals("kind", "ranker"), lacks(&["dim"])])])
+    any_of([
+        all_of([equals("kind", "vectors"), has("dim")]),
+        all_of([equals("kind", "ranker"), lacks(&["dim"])]),
+        all_of([equals("kind", "encoder"), lacks(&["dim"])]),
+    ])
 }
 
 fn count_or_share() -> Value {

@@ -91,6 +91,7 @@ impl Item {
             available_from_ms: self.available_from.map(|time| time.0),
             expires_ms: self.expires_at.map(|time| time.0),
             attributes: self.attributes.into_texts(),
+            text_embeddings: Vec::new(),
         }
     }
 

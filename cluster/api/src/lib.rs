@@ -21,6 +21,7 @@
 //! | [`jobs`], [`schedules`], [`studies`], [`models`] | training |
 //! | [`ranker_examples`] | the export of the ranker's training examples |
 //! | [`model_uploads`] | importing item vectors and rankers |
+//! | [`encoder`] | the text encoder |
 //! | [`experiment_plans`] | how long an experiment will need, and what it should count |
 //! | [`experiments`] | experiments and their results |
 //! | [`results`] | what lists have earned |
@@ -56,6 +57,7 @@ mod conditions;
 pub mod data_quality;
 mod document;
 mod empty;
+pub mod encoder;
 pub mod errors;
 pub mod events;
 pub mod experiment_plans;

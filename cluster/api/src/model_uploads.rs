@@ -8,14 +8,14 @@ use docent_types::{Error, Result};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Describes the item vectors or the ranker that will be uploaded.
+/// Describes the item vectors, the ranker or the text encoder that will be uploaded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({"kind": "vectors", "dim": 2, "source": "implicit ALS"})))]
 pub struct StartModelUploadRequest {
     #[schema(value_type = external_schemas::ModelImportKind)]
     pub kind: ModelImportKind,
-    /// Number of values in each vector. Vectors require it, and a ranker does not take it.
+    /// Number of values in each vector. Vectors require it, and the other kinds do not take it.
     pub dim: Option<u32>,
     /// A note on where the model comes from, which its versions show.
     pub source: Option<String>,
@@ -35,7 +35,7 @@ pub struct ModelUpload {
     pub max_chunk_rows: u32,
 }
 
-/// Some item vectors, or a piece of a ranker's file.
+/// Some item vectors, or a piece of a ranker's file or of a text encoder.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(examples(json!({"index": 0, "ids": ["i7"], "data": "AACAPwAAAEA="})))]

@@ -271,6 +271,16 @@ groups:
           summary: A connector or a regular import fails or has stopped.
           runbook_url: docs/runbooks.md#docentconnectorfailing
 
+      - alert: DocentEncoderFailing
+        expr: last_over_time(cluster:docent_health_problems:max{kind="encoder_failing"}[2m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+          problem: encoder_failing
+        annotations:
+          summary: A node cannot load a text encoder, or the encoder's files are damaged.
+          runbook_url: docs/runbooks.md#docentencoderfailing
+
       - alert: DocentEventsStopped
         expr: last_over_time(cluster:docent_health_problems:max{kind="events_stopped"}[2m]) > 0
         for: 15m

@@ -87,9 +87,10 @@ pub fn fingerprint(id: &str) -> u64 {
     hasher.finish()
 }
 
-/// Returns a hash that changes whenever an item's metadata or take-down status does. Its event count and the time of
-/// its take-down are ignored.
-pub fn item_revision(state: ItemState) -> u64 {
+/// Returns a hash that changes whenever an item's metadata or take-down status does. Its event count, its
+/// embeddings and the time of its take-down are ignored.
+pub fn item_revision(mut state: ItemState) -> u64 {
+    state.item.text_embeddings.clear();
     revision(&codec::encode(&ItemState { events: 0, taken_down_ms: None, ..state }))
 }
 

@@ -52,6 +52,7 @@ impl TrafficClass {
             | ServiceId::Statistics
             | ServiceId::Collector
             | ServiceId::ListChanges
+            | ServiceId::TextEncoders
             | ServiceId::HeldLists => TrafficClass::Query,
             ServiceId::Parts | ServiceId::Export | ServiceId::Examples => TrafficClass::Bulk,
             ServiceId::Train => TrafficClass::Training,

@@ -35,6 +35,7 @@ struct AlertTimes {
     types: BTreeMap<String, Instant>,
     days_until_disk_full: Option<u64>,
     certificate_expires_ms: Option<i64>,
+    encoder_problems: Vec<HealthProblem>,
     /// The failures since the last success, by task and shard.
     failures: BTreeMap<&'static str, BTreeMap<ShardId, MaintenanceFailure>>,
 }
@@ -89,11 +90,16 @@ impl RecentAlerts {
         self.0.lock().failures.entry(task).or_default().remove(&shard);
     }
 
-    /// Returns a problem for an expiring certificate, and one for each task that keeps failing. It forgets the failures
-    /// on shards that this node no longer leads.
+    /// Replaces the problems of this node's text encoders.
+    pub fn set_encoder_problems(&self, problems: Vec<HealthProblem>) {
+        self.0.lock().encoder_problems = problems;
+    }
+
+    /// Returns the problems of text encoders, one for an expiring certificate, and one for each task that keeps
+    /// failing. It forgets the failures on shards that this node no longer leads.
     pub fn problems(&self, now_ms: i64, is_leader: impl Fn(ShardId) -> bool) -> Vec<HealthProblem> {
         let mut times = self.0.lock();
-        let mut problems = Vec::new();
+        let mut problems = times.encoder_problems.clone();
         if let Some(expires_ms) = times.certificate_expires_ms
             && expires_ms.saturating_sub(now_ms) <= EXPIRY_NOTICE_MS
         {

@@ -19,6 +19,7 @@ use crate::schema::Schema;
 use crate::shard::{ShardId, SlotRange};
 use crate::split::ShardSplit;
 use crate::study::StudyState;
+use crate::text_encoder::TextEncoder;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -115,7 +116,7 @@ pub struct CollectionState {
     pub progress_history: BTreeMap<u64, Vec<ProgressSample>>,
     /// The backups from which the collection descends, and whether it is being restored.
     pub restore: RestoreState,
-    /// The uploads of vectors and rankers that are not imported yet, by id.
+    /// The uploads of vectors, rankers and text encoders that are not imported yet, by id.
     pub model_uploads: BTreeMap<u64, ModelUpload>,
     /// Disjoint sets of nodes, each of which has a replica of every item shard. Empty while there are only voters.
     #[serde(with = "FieldSince34::<26>")]
@@ -134,6 +135,10 @@ pub struct CollectionState {
     /// Whether checkouts and purchases have arrived.
     #[serde(with = "FieldSince36::<31>")]
     pub sale_reports: SaleReports,
+    /// The text encoders that were in use when one was last set or removed. It is `None` if the collection has never
+    /// had one, so that no item can have an embedding.
+    #[serde(with = "FieldSince36::<32>")]
+    pub text_encoders: Option<Vec<TextEncoder>>,
 }
 
 impl CollectionState {

@@ -21,6 +21,7 @@ use crate::results::{ServedListBatch, UserContribution};
 use crate::retention::ExpiryProgress;
 use crate::shard::{Slot, SlotRange};
 use crate::split::{SplitCommand, SplitCommandOutcome};
+use crate::text_encoder::{EncoderId, ItemEmbedding};
 use crate::user::{Consent, User, UserChange, UserProfile};
 use crate::user_vector::{SkippedUserVectors, UserVectorRow};
 use crate::write_timing::WriteTiming;
@@ -494,11 +495,15 @@ pub enum ItemCommand {
     /// Stores the take-downs of an erasure list in a shard that is closed for a restore, before the records of the
     /// backup arrive. Since format 36.
     RestoreTakeDowns { restore: RestoreId, item_ids: Vec<ItemId> },
+    /// Stores embeddings, except those of items that have changed their text or are gone. Since format 36.
+    PutEmbeddings(Vec<ItemEmbedding>),
+    /// Removes these items' embeddings, except those of the `kept` encoders. Since format 36.
+    RemoveEmbeddings { item_ids: Vec<ItemId>, kept: Vec<EncoderId> },
 }
 
 impl ItemCommand {
     /// Returns true if a full collection must measure how much the command adds. It always accepts deletions,
-    /// take-downs and restores.
+    /// take-downs, restores and embeddings, which are bounded for each item.
     pub fn may_add_data(&self) -> bool {
         match self {
             ItemCommand::Idempotent { command, .. } | ItemCommand::IfRevision { command, .. } => command.may_add_data(),

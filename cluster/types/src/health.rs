@@ -283,6 +283,12 @@ problem_kinds! {
         title: "Regular maintenance keeps failing",
         fix: "Start the members that are down, and check their clocks and disks. The node keeps trying.",
     }
+    /// A node cannot load a text encoder, or its files are damaged.
+    EncoderFailing {
+        name: "encoder_failing", severity: Warning, alert: "DocentEncoderFailing",
+        title: "A text encoder does not work",
+        fix: "Remove the cause that is named. `docent encoder set` with the same model replaces damaged files.",
+    }
 }
 
 impl Ord for HealthProblemKind {
@@ -311,6 +317,7 @@ impl HealthProblemKind {
             }
             HealthProblemKind::MaintenanceFailing => HealthProblemKind::PurgeStalled,
             HealthProblemKind::ModelOutdated
+            | HealthProblemKind::EncoderFailing
             | HealthProblemKind::EventsStopped
             | HealthProblemKind::ConnectorFailing => HealthProblemKind::ModelLoadFailed,
             kind => kind,

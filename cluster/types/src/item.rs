@@ -1,11 +1,12 @@
 //! Items, with their metadata, take-down status and event counts.
 
-use crate::codec::FieldSince34;
+use crate::codec::{FieldSince34, FieldSince36};
 use crate::error::{Error, Result};
 use crate::event::{validate_attributes_with_limit, validate_total_size};
 use crate::id::ItemId;
 use crate::limits;
 use crate::product::ProductName;
+use crate::text_encoder::TextEmbedding;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -27,6 +28,10 @@ pub struct Item {
     pub expires_ms: Option<i64>,
     /// Application-defined attributes, by name.
     pub attributes: BTreeMap<String, String>,
+    /// The embeddings of the current title and description, ordered by encoder. Only the item's shard sets them, and no
+    /// client sees them.
+    #[serde(default, with = "FieldSince36::<9>")]
+    pub text_embeddings: Vec<TextEmbedding>,
 }
 
 impl Item {
@@ -41,6 +46,7 @@ impl Item {
             available_from_ms: None,
             expires_ms: None,
             attributes: BTreeMap::new(),
+            text_embeddings: Vec::new(),
         }
     }
 
@@ -135,6 +141,10 @@ impl ItemChange {
             if let Some(new) = new {
                 *field = new;
             }
+        }
+        let changes_title = self.title.as_ref().is_some_and(|title| *title != item.title);
+        if changes_title || self.description.as_ref().is_some_and(|description| *description != item.description) {
+            item.text_embeddings.clear();
         }
         set(&mut item.title, self.title);
         set(&mut item.categories, self.categories);

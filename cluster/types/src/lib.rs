@@ -69,6 +69,7 @@
 //! | [`write_timing`] | the age of a write that has waited |
 //! | [`training`] | the settings of a training job |
 //! | [`model_import`] | item vectors and rankers that were trained elsewhere |
+//! | [`text_encoder`] | sentence models, and the embeddings that they give to items |
 //! | [`model_updates`] | whether the live model is being replaced, and why not |
 //! | [`schedule`], [`study`] | training schedules and hyperparameter searches |
 //! | [`quality`] | the quality gate that compares a new model with the live one |
@@ -149,6 +150,7 @@ pub mod split;
 pub mod statistics;
 pub mod store_row;
 pub mod study;
+pub mod text_encoder;
 pub mod traffic;
 pub mod training;
 pub mod upgrade;

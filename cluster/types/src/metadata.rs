@@ -204,6 +204,9 @@ pub struct RegisteredModel {
     /// Whether a schedule queued its job.
     #[serde(with = "FieldSince34::<19>")]
     pub is_scheduled: bool,
+    /// The text encoder of its job's schema.
+    #[serde(with = "FieldSince36::<20>")]
+    pub text_encoder: Option<crate::text_encoder::EncoderId>,
 }
 
 /// An immutable, content-addressed file that holds a part of a model.

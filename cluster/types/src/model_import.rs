@@ -11,6 +11,7 @@ use crate::collection::CollectionState;
 use crate::error::{Error, ErrorKind, Result};
 use crate::limits::MAX_BATCH_SIZE;
 use crate::metadata::{JobState, ModelState, RegisteredModel, TrainingJob};
+use crate::text_encoder::MAX_ENCODER_BYTES;
 use crate::training::SettingDefault::Unset;
 use crate::training::{AlgorithmSettings, SettingsTable, TrainSettings, integer};
 use serde::{Deserialize, Serialize};
@@ -56,16 +57,21 @@ pub const IMPORT_SETTINGS: SettingsTable = ImportOptions::TABLE;
 pub enum ModelImportKind {
     Vectors,
     Ranker,
+    /// The package of a [text encoder](crate::text_encoder), which no job imports. Since format 36.
+    Encoder,
 }
 
 impl ModelImportKind {
+    /// The kinds that jobs import.
     pub const ALL: [ModelImportKind; 2] = [ModelImportKind::Vectors, ModelImportKind::Ranker];
 
-    /// Returns the setting that names the version from which a job copies an import of this kind.
+    /// Returns the setting that names the version from which a job copies an import of this kind. It is empty for a
+    /// kind that no job imports.
     pub fn setting_key(self) -> &'static str {
         match self {
             ModelImportKind::Vectors => "vectors_from",
             ModelImportKind::Ranker => "ranker_from",
+            ModelImportKind::Encoder => "",
         }
     }
 }
@@ -75,6 +81,7 @@ impl fmt::Display for ModelImportKind {
         f.write_str(match self {
             ModelImportKind::Vectors => "vectors",
             ModelImportKind::Ranker => "ranker",
+            ModelImportKind::Encoder => "encoder",
         })
     }
 }
@@ -107,6 +114,7 @@ impl ModelImports {
         match kind {
             ModelImportKind::Vectors => self.vectors.as_ref(),
             ModelImportKind::Ranker => self.ranker.as_ref(),
+            ModelImportKind::Encoder => None,
         }
     }
 
@@ -114,6 +122,7 @@ impl ModelImports {
         match kind {
             ModelImportKind::Vectors => self.vectors = Some(import),
             ModelImportKind::Ranker => self.ranker = Some(import),
+            ModelImportKind::Encoder => {}
         }
     }
 
@@ -210,6 +219,7 @@ impl AlgorithmSettings {
         match kind {
             ModelImportKind::Vectors => options.vectors_from,
             ModelImportKind::Ranker => options.ranker_from,
+            ModelImportKind::Encoder => None,
         }
     }
 }
@@ -258,6 +268,8 @@ impl CollectionState {
             format!("job {} is importing upload {id}, which takes no more chunks", job.id)
         } else if upload.kind == ModelImportKind::Ranker && bytes > MAX_RANKER_FILE_BYTES as u64 {
             format!("a ranker's file may have {MAX_RANKER_FILE_BYTES} bytes at most; train fewer or smaller trees")
+        } else if upload.kind == ModelImportKind::Encoder && bytes > MAX_ENCODER_BYTES {
+            format!("a text encoder may have {MAX_ENCODER_BYTES} bytes at most; choose a smaller model")
         } else if let Some(limit) = self.limits.model_bytes.filter(|limit| bytes > *limit) {
             format!(
                 "the upload is over the limit model_bytes of collection {name}, which is {limit}; import a smaller \

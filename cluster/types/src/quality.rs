@@ -433,6 +433,7 @@ mod tests {
             product_attribute: None,
             full_run_ms: 0,
             is_scheduled: false,
+            text_encoder: None,
             snapshot_positions: Vec::new(),
             parts: Vec::new(),
             global: part,

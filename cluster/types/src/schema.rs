@@ -32,6 +32,7 @@ use crate::error::{Error, Result};
 use crate::limits::MAX_ID_BYTES;
 use crate::order_line::CANCELLATION_TYPE;
 use crate::retention::validate_keep_days;
+use crate::text_encoder::EncoderId;
 use crate::{DAY_MS, event};
 use attribute::AttributeType;
 use collector::CollectorMappings;
@@ -109,6 +110,9 @@ pub struct Schema {
     /// It is `None` until something speaks against it. See [`crate::checkout`].
     #[serde(default, with = "FieldSince36::<20>")]
     pub checkout_is_sale: Option<bool>,
+    /// The encoder of items' texts. Only its own command changes it, and a client's schema does not name it.
+    #[serde(default, with = "FieldSince36::<21>")]
+    pub text_encoder: Option<EncoderId>,
 }
 
 /// The item attributes that make items the parts of a series, which users consume in order.
@@ -209,6 +213,7 @@ impl Default for Schema {
             currency: None,
             exchange_rates: BTreeMap::new(),
             checkout_is_sale: None,
+            text_encoder: None,
         }
     }
 }

@@ -24,6 +24,7 @@ use docent_types::schedule::TrainingSchedule;
 use docent_types::schema::Schema;
 use docent_types::split::{SplitId, SplitStatus, SplitTarget};
 use docent_types::study::Study;
+use docent_types::text_encoder::TextEncoder;
 use docent_types::training::{AlgorithmSettings, TrainSettings};
 use docent_types::upgrade::BuildInfo;
 use docent_types::{ClusterId, CollectionId, NodeId, ReplicaId, ShardId};
@@ -277,6 +278,8 @@ pub enum CoordinatorCommand {
     RaiseFormat(u8),
     /// Records that checkouts or purchases have arrived, which may decide that a checkout is no sale.
     ReportSales { import: Option<u32>, report: SaleReport },
+    /// Makes an upload the collection's text encoder, or removes the current one. Since format 36.
+    SetTextEncoder(Option<TextEncoder>),
 }
 
 impl CoordinatorCommand {

@@ -105,6 +105,7 @@ impl CollectionEditor<'_> {
                 self.queue_scheduled_job(&name, run, now_ms, events)
             }
             CoordinatorCommand::ChangeModelUploads { change, now_ms } => self.change_model_uploads(change, now_ms),
+            CoordinatorCommand::SetTextEncoder(encoder) => self.set_text_encoder(encoder),
             CoordinatorCommand::QueueSplits(target) => self.queue_splits(target),
             CoordinatorCommand::WithSizeLimit { max_bytes, command } => self.apply_with_size_limit(*command, max_bytes),
             _ => Err(Error::invalid("collection", "this change cannot be made within one collection")),

@@ -28,6 +28,7 @@
 //! | `studies` | hyperparameter studies |
 //! | `experiments` | the lifecycle of an experiment |
 //! | `model_uploads` | uploads of vectors and rankers |
+//! | `text_encoders` | setting and removing a text encoder |
 //! | `models` | the lifecycle of a model version |
 
 mod admission;
@@ -57,6 +58,7 @@ mod schema;
 mod size_limit;
 mod splits;
 mod studies;
+mod text_encoders;
 mod upgrades;
 
 pub(crate) use collections::{check_room_for_shards, history_limit, next_deletion_command};

@@ -47,6 +47,7 @@ impl CollectionEditor<'_> {
             staged: Default::default(),
             error: None,
             is_scheduled: false,
+            text_encoder: job_schema.and_then(|schema| schema.text_encoder),
         };
         if let Err(error) = self.check_model_size(&model) {
             return self.fail_job_attempt(attempt, error.message, false);

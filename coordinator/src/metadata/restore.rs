@@ -22,6 +22,7 @@ impl CollectionEditor<'_> {
             // Keys are stored outside the collection, so the caller adds them.
             ServingRecord::ApiKey(_) => UNCHANGED,
             _ if !self.collection.restore.is_restoring => UNCHANGED,
+            ServingRecord::TextEncoders { current, encoders } => self.replace_text_encoders(current, encoders),
             ServingRecord::Model { model, schema } => self.restore_model(*model, schema.as_deref()),
             ServingRecord::Experiment(experiment) => {
                 self.check_restored_versions_are_staged()?;

@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 impl CollectionEditor<'_> {
     /// Replaces the schema if its current revision is `schema.revision`. Setting an identical schema changes nothing,
-    /// so retries are safe.
+    /// so retries are safe. The text encoder stays.
     pub(super) fn set_schema(&mut self, schema: Schema) -> ApplyResult {
+        let schema = Schema { text_encoder: self.collection.schema.text_encoder, ..schema };
         schema.validate()?;
         if self.cluster.cluster.is_none() {
             return Err(not_bootstrapped());
@@ -59,7 +60,7 @@ impl CollectionEditor<'_> {
     }
 
     /// Returns the new revision.
-    fn replace_schema(&mut self, schema: Schema) -> u64 {
+    pub(super) fn replace_schema(&mut self, schema: Schema) -> u64 {
         let replaced = self.collection.schema.clone();
         let revision = replaced.revision + 1;
         let collection = self.collection_mut();

@@ -44,6 +44,7 @@ impl CoordinatorCommand {
                 matches!(change, ExperimentChange::Start { .. } | ExperimentChange::RollOut { .. })
             }
             Self::ChangeModelUploads { change, .. } => *change != ModelUploadChange::RemoveExpired,
+            Self::SetTextEncoder(encoder) => encoder.is_some(),
             Self::RestoreServingRecord(record) => matches!(record, ServingRecord::Experiment(_)),
             // A full collection must be able to replace a leaked key, and to import take-downs or undo an import. These
             // registries have a fixed capacity in bytes.

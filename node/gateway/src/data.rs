@@ -15,6 +15,7 @@
 //! | `write_queue` | appends events, and writes queued events, served lists and their counts in rounds |
 //! | `exposure` | what lists have shown by day, and whether they are narrow |
 //! | `model_search` | searches of a model version, without the stages of a request |
+//! | `text_encoders` | how far the shards' leaders have got with encoding texts |
 //! | `purges`, `erasure_list` | receipts of erasures, and the list that a restore applies |
 //! | `retention` | confirms the time and the schema before expired events are deleted |
 //! | `verify` | comparison of a shard's replicas by digest |
@@ -39,6 +40,7 @@ pub mod repeated_ids;
 pub mod retention;
 mod sale_reports;
 pub mod snapshot;
+pub mod text_encoders;
 pub mod users;
 pub mod verify;
 pub mod warnings;

@@ -1,12 +1,16 @@
-//! Converts embeddings from an external encoder into terms, so that they share one index with words and tags.
+//! Converts embeddings from a client or the text encoder into terms, so that they share one index with words and tags.
 //!
 //! An encoder's vectors all point in roughly the same direction, so their mean is subtracted. The remainder is
 //! projected onto its principal axes (PCA), and each axis becomes a term. These terms have signed frequencies, so that
 //! unrelated items have a similarity of 0 on average, as they do with words.
+//!
+//! An item may have both kinds, one after the other. Either may be missing, as in a request's text, and then counts as
+//! the mean of its kind, so that items do not resemble each other for lacking the same one.
 
 use crate::arithmetic::{add_scaled, dot, inverse_norm, with_norm};
 use crate::content::TermFrequencies;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// The maximum number of components of a [`QuantizedEmbedding`].
 pub const MAX_COMPONENTS: usize = 512;
@@ -54,6 +58,22 @@ pub fn quantize_embedding(vectors: &[(usize, Vec<f64>)]) -> QuantizedEmbedding {
     }
 }
 
+/// Joins the embedding of an item's vector attributes, which has `attribute_width` components or none, and that of its
+/// text, which has `text_width` or none. Zeros stand for a missing one, unless both are missing.
+pub fn join_embeddings(
+    mut attributes: QuantizedEmbedding,
+    attribute_width: usize,
+    text: &[i8],
+    text_width: usize,
+) -> QuantizedEmbedding {
+    if !attributes.is_empty() || !text.is_empty() {
+        attributes.resize(attribute_width, 0);
+        attributes.extend(text);
+        attributes.resize(attribute_width + text_width, 0);
+    }
+    attributes
+}
+
 /// Returns a component's pseudo-random sign: the top bit of the Fibonacci hash of its squared index.
 fn is_sign_flipped(component: usize) -> bool {
     let index = component as u64;
@@ -65,31 +85,42 @@ fn is_sign_flipped(component: usize) -> bool {
 pub struct PcaProjection {
     mean: Vec<f32>,
     axes: Vec<Vec<f32>>,
+    /// The number of components at the end that come from the text encoder. The layout of this struct is released, so
+    /// the caller stores it separately.
+    #[serde(skip)]
+    pub text_width: usize,
 }
 
 fn unit_vector(embedding: &[i8]) -> Vec<f32> {
     with_norm(embedding.iter().copied().map(f32::from).collect(), 1.0)
 }
 
+fn present_components(embedding: &[i8], kind: Range<usize>) -> Option<&[i8]> {
+    embedding.get(kind).filter(|components| components.iter().any(|value| *value != 0))
+}
+
 impl PcaProjection {
     /// Estimates the mean and the axes from the first 8,192 non-empty embeddings. Pass the items in hash order, so that
     /// these are a random sample.
-    pub fn fit<'a>(embeddings: impl Iterator<Item = &'a QuantizedEmbedding>) -> PcaProjection {
-        let sample = embeddings.filter(|embedding| !embedding.is_empty()).take(MAX_SAMPLE_ITEMS);
-        let mut sample: Vec<Vec<f32>> = sample.map(|embedding| unit_vector(embedding)).collect();
-        let width = sample.first().map_or(0, Vec::len);
+    pub fn fit<'a>(embeddings: impl Iterator<Item = &'a QuantizedEmbedding>, text_width: usize) -> PcaProjection {
+        let sample: Vec<_> = embeddings.filter(|embedding| !embedding.is_empty()).take(MAX_SAMPLE_ITEMS).collect();
+        let width = sample.first().map_or(0, |embedding| embedding.len());
         let sample_weight = 1.0 / sample.len() as f32;
 
-        let mut mean = vec![0.0; width];
-        for vector in &sample {
-            add_scaled(&mut mean, sample_weight, vector);
+        let mut projection = PcaProjection { mean: vec![0.0; width], axes: Vec::new(), text_width };
+        for kind in projection.kinds() {
+            let present = sample.iter().filter_map(|embedding| present_components(embedding, kind.clone()));
+            let weight = 1.0 / present.clone().count() as f32;
+            for components in present {
+                add_scaled(&mut projection.mean[kind.clone()], weight, &unit_vector(components));
+            }
         }
 
         let mut covariance = vec![vec![0.0; width]; width];
-        for vector in &mut sample {
-            add_scaled(vector, -1.0, &mean);
-            for (row, value) in covariance.iter_mut().zip(&*vector) {
-                add_scaled(row, sample_weight * value, vector);
+        for embedding in sample {
+            let vector = projection.centered(embedding);
+            for (row, value) in covariance.iter_mut().zip(&vector) {
+                add_scaled(row, sample_weight * value, &vector);
             }
         }
 
@@ -97,7 +128,24 @@ impl PcaProjection {
         let min_variance = (MIN_VARIANCE_RATIO * total_variance).max(1e-9);
         let mut axes = principal_axes(&covariance);
         axes.retain(|axis| dot(axis, &matrix_vector_product(&covariance, axis)) > min_variance);
-        PcaProjection { mean, axes }
+        PcaProjection { axes, ..projection }
+    }
+
+    /// Returns the components of the vector attributes, and those of the text.
+    fn kinds(&self) -> [Range<usize>; 2] {
+        let attribute_width = self.mean.len().saturating_sub(self.text_width);
+        [0..attribute_width, attribute_width..self.mean.len()]
+    }
+
+    fn centered(&self, embedding: &[i8]) -> Vec<f32> {
+        let mut centered = vec![0.0; self.mean.len()];
+        for kind in self.kinds() {
+            if let Some(components) = present_components(embedding, kind.clone()) {
+                centered[kind.clone()].copy_from_slice(&unit_vector(components));
+                add_scaled(&mut centered[kind.clone()], -1.0, &self.mean[kind]);
+            }
+        }
+        centered
     }
 
     /// Returns one term for each axis. The result is empty if the embedding is empty or no trained item had one.
@@ -105,8 +153,7 @@ impl PcaProjection {
         if embedding.len() != self.mean.len() {
             return TermFrequencies::new();
         }
-        let mut centered = unit_vector(embedding);
-        add_scaled(&mut centered, -1.0, &self.mean);
+        let centered = self.centered(embedding);
         // An axis's index serves as its term hash. A word is very unlikely to hash to so small a number.
         (0..).zip(with_norm(matrix_vector_product(&self.axes, &centered), TERMS_NORM)).collect()
     }
@@ -173,7 +220,7 @@ mod tests {
                 };
                 quantize_embedding(&[(length, (0..length).map(value).collect())])
             };
-            let projection = PcaProjection::fit((0..90).map(embed).collect::<Vec<_>>().iter());
+            let projection = PcaProjection::fit((0..90).map(embed).collect::<Vec<_>>().iter(), 0);
             let [new, same_topic, other_topic] = [90, 3, 4].map(|item| projection.terms(&embed(item)));
             assert!(
                 dot(&unit_vector(&embed(90)), &unit_vector(&embed(4))) > 0.99,
@@ -191,9 +238,22 @@ mod tests {
     fn an_axis_is_zero_at_the_mean_of_the_items() {
         let [usual, near, far] =
             [[1.0, 0.0], [1.0, 0.4], [0.0, 1.0]].map(|values| quantize_embedding(&[(2, values.into())]));
-        let projection = PcaProjection::fit([&usual; 8].into_iter().chain([&near, &far]));
+        let projection = PcaProjection::fit([&usual; 8].into_iter().chain([&near, &far]), 0);
         let [usual, near, far] = [usual, near, far].map(|embedding| projection.terms(&embedding)[0].1 > 0.0);
         assert!(near == far && near != usual);
+    }
+
+    #[test]
+    fn a_missing_kind_of_embedding_makes_no_items_alike() {
+        let [first, second] = [vec![127, 100], vec![100, 127]];
+        let join = |attributes: &[i8], text: &[i8]| join_embeddings(attributes.to_vec(), 2, text, 2);
+        let sample = [join(&first, &first), join(&first, &second), join(&second, &first), join(&second, &second)];
+        let projection = PcaProjection::fit(sample.iter(), 2);
+        let text_alone = projection.terms(&join(&[], &first));
+        assert!(cosine(&text_alone, &projection.terms(&join(&[], &second))) < -0.99);
+        assert!(cosine(&text_alone, &projection.terms(&join(&first, &[]))).abs() < 0.01);
+        assert!(cosine(&text_alone, &projection.terms(&join(&second, &first))) > 0.7);
+        assert!(join(&[], &[]).is_empty());
     }
 
     #[test]
@@ -203,7 +263,7 @@ mod tests {
         }
         let same = quantize_embedding(&[(2, vec![]), (3, vec![1.0, 2.0, 3.0])]);
         for sample in [&[][..], &[same.clone(), same.clone(), QuantizedEmbedding::new()]] {
-            let projection = PcaProjection::fit(sample.iter());
+            let projection = PcaProjection::fit(sample.iter(), 0);
             assert!(projection.is_valid() && projection.terms(&same).is_empty() && projection.terms(&[]).is_empty());
         }
     }

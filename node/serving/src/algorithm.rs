@@ -12,6 +12,7 @@ use docent_types::context::{ContextFeature, HOUR_KEY, RequestContext, WEEKDAY_KE
 use docent_types::item::{Item, ItemState};
 use docent_types::query::{EventSignal, FeatureContribution};
 use docent_types::scratch::ScratchSpace;
+use docent_types::text_encoder::TextEmbedding;
 use docent_types::training::AlgorithmSpec;
 use docent_types::user_vector::UserVector;
 use docent_types::visit::EventMoment;
@@ -261,9 +262,10 @@ pub trait Retriever: Debug + Send + Sync {
     /// similarity by `evidence` alone.
     fn similar_items_query(&self, id: &str, evidence: SimilarityEvidence) -> Option<EncodedQuery>;
 
-    /// Returns the query for the items whose metadata has the words of `text`. Only such items score above 0. Every
-    /// shard of a version returns the same query. It is `None` if the text has no word, or the model reads no metadata.
-    fn text_query(&self, _text: &str) -> Option<EncodedQuery> {
+    /// Returns the query for the items whose metadata has the words of `text`, or is close to its `embedding` by the
+    /// version's text encoder. Only such items score above 0. Every shard of a version returns the same query. It is
+    /// `None` if the text has no word, or the model reads no metadata.
+    fn text_query(&self, _text: &str, _embedding: Option<&TextEmbedding>) -> Option<EncodedQuery> {
         None
     }
 

@@ -26,6 +26,7 @@ pub(crate) fn register_counters() {
         "docent_popularity_updates_total",
         "docent_recommendations_expired_total",
         "docent_replicas_lost_total",
+        "docent_texts_encoded_total",
         "docent_user_state_events_read_total",
         "docent_split_copied_bytes_total",
         "docent_store_rebuilds_total",

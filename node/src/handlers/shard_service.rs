@@ -16,6 +16,7 @@ use crate::live_counts::experiments::ExperimentCounter;
 use crate::live_counts::popularity_counter::PopularityCounter;
 use crate::live_counts::results::{LiveResults, ResultRules};
 use crate::queries::audience::AudienceReader;
+use crate::queries::text_embedding::TextEmbedder;
 use crate::queries::user_query::UserQueryServiceFactory;
 use crate::queries::{listing, replica_blocks};
 use crate::replicas::backup::{ensure_not_restoring, read_restore_status, restoring_error};
@@ -79,6 +80,7 @@ pub struct ShardService {
     staleness: StalenessLimits,
     training_snapshots: Arc<TrainingSnapshots>,
     collections: Arc<LocalCollections>,
+    embedder: TextEmbedder,
     digester: Digester,
     threads: BlockingExecutor,
     search_batcher: Arc<SearchBatcher<search::QueuedSearch, TableSearch>>,
@@ -106,6 +108,7 @@ impl ShardService {
         training_snapshots: Arc<TrainingSnapshots>,
         collections: Arc<LocalCollections>,
         popularity_counter: PopularityCounter,
+        embedder: TextEmbedder,
         flood_throttle: Arc<FloodThrottle>,
         platform: &Platform,
     ) -> ShardService {
@@ -117,6 +120,7 @@ impl ShardService {
             staleness,
             training_snapshots,
             collections,
+            embedder,
             digester: Digester::new(threads),
             threads,
             search_batcher: Arc::default(),
@@ -330,6 +334,13 @@ impl ShardService {
             ShardRequest::ReadProducts { shard, attribute, known_digests, first_bucket } => {
                 let buckets = self.read_products(shard, &attribute, &known_digests, first_bucket);
                 Ok(ShardResponse::ProductBuckets(vec![(shard, buckets)]))
+            }
+            ShardRequest::ReadItems(ItemReadRequest { kind: ReadKind::TextEmbedding { encoder, text }, shards }) => {
+                let mut results = Vec::new();
+                for (shard, _) in shards {
+                    results.push((shard, self.embedder.embed(shard.collection, encoder, text.clone(), deadline).await));
+                }
+                Ok(ShardResponse::TextEmbeddings(results))
             }
             ShardRequest::ReadItems(read) => {
                 for (shard, _) in &read.shards {
@@ -673,9 +684,10 @@ impl ShardService {
                 let (_, items) = self.readable_item_replica(shard)?;
                 Ok(items.serving.table().field_values(ids, &name, is_tags))
             })),
-            ReadKind::TextQuery { version, text } => {
+            ReadKind::TextEmbedding { .. } => return Err(internal_error("a text is not encoded by a read of items")),
+            ReadKind::TextQuery { version, text, embedding } => {
                 ShardResponse::SimilarItemsQueries(map_shards(shards, |shard, _| {
-                    Ok(vec![self.model_index(version, shard)?.retriever().text_query(&text)])
+                    Ok(vec![self.model_index(version, shard)?.retriever().text_query(&text, embedding.as_ref())])
                 }))
             }
             ReadKind::SimilarItemsQuery { version, evidence } => {
@@ -746,13 +758,17 @@ impl ShardService {
     }
 }
 
-/// Reads an item through the record cache, and adds its current event count.
+/// Reads an item through the record cache, and adds its current event count. Its embeddings are left out, because only
+/// models read them.
 fn read_item_state(replica: &LocalReplica, items: &ItemReplicaState, id: &ItemId) -> Result<Option<ItemState>> {
     let state = match items.record_cache.get(id.as_arc(), CacheVersion::default()) {
         Some(cached) => cached,
         None => {
             let read_start = items.record_cache.start_read();
-            let stored = items.machine.item(&*replica.view()?, id)?.map(Arc::new);
+            let stored = items.machine.item(&*replica.view()?, id)?.map(|mut state| {
+                state.item.text_embeddings = Vec::new();
+                Arc::new(state)
+            });
             items.record_cache.put(read_start, id.as_arc().clone(), CacheVersion::default(), stored.clone());
             stored
         }
@@ -791,7 +807,7 @@ fn is_long_read(read: &ItemReadRequest) -> bool {
         ReadKind::Features { .. } => true,
         ReadKind::RerankFeatures { .. } | ReadKind::FieldValues { .. } => item_count > 4 * MAX_INLINE_READ_ITEMS,
         ReadKind::TextQuery { text, .. } => text.len() > docent_types::limits::MAX_TEXT_BYTES,
-        ReadKind::SimilarItemsQuery { .. } | ReadKind::ClickPayload => false,
+        ReadKind::SimilarItemsQuery { .. } | ReadKind::ClickPayload | ReadKind::TextEmbedding { .. } => false,
     }
 }
 

@@ -10,6 +10,8 @@
 //! | `event_expiry` | deletes events at the end of their retention period |
 //! | `event_folding` | moves single events, and those of older formats, into blocks |
 //! | `browser_quota` | deletes a page's oldest events before they exceed their user's quota |
+//! | `text_encoding` | gives items the embeddings of their texts, and removes those that are no longer in use |
+//! | `encoder_service` | checks a text encoder, and reports how far it has got |
 //! | `user_vector_cleanup` | removes the users' vectors that no version can use |
 //! | `merge_recovery` | finishes interrupted merges and erasures |
 //! | `scheduled_backup` | takes the backups that the coordinators assign to this node |
@@ -24,6 +26,7 @@ pub(crate) mod collection_monitor;
 pub mod data_dir_search;
 pub mod disk_forecast;
 pub mod disk_monitor;
+pub(crate) mod encoder_service;
 pub(crate) mod erasure_list;
 pub(crate) mod erasure_list_refresh;
 pub(crate) mod event_expiry;
@@ -34,4 +37,5 @@ pub(crate) mod recommendation_expiry;
 pub mod scheduled_backup;
 pub mod split;
 pub(crate) mod store_rewrite;
+pub(crate) mod text_encoding;
 pub(crate) mod user_vector_cleanup;

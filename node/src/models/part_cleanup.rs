@@ -42,8 +42,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Removes the parts that no stored version or upload has and no restore may be waiting for, unless the time of their
-/// arrival `is_recent`. Returns true if any was kept only for that reason.
+/// Removes the parts that no stored version, encoder or upload has and no restore may be waiting for, unless the time
+/// of their arrival `is_recent`. Returns true if any was kept only for that reason.
 pub fn remove_unused_parts(
     part_store: &PartStore,
     metadata: &Arc<ClusterMetadata>,
@@ -53,6 +53,9 @@ pub fn remove_unused_parts(
     for collection in metadata.collections.iter() {
         for upload in collection.model_uploads.values() {
             referenced.extend(upload.chunks.values().map(|chunk| &chunk.hash));
+        }
+        for encoder in collection.encoders_in_use() {
+            referenced.extend(encoder.package.chunks.iter().map(|chunk| &chunk.hash));
         }
         for model in collection.stored_models() {
             referenced.extend(model.parts.iter().chain([&model.global]).map(|part| &part.hash));

@@ -9,11 +9,13 @@
 //! | `replica_blocks` | reads a user's blocks while the shard has no leader |
 //! | `listing` | reads pages of items and users on the leader |
 //! | `audience` | reads the users of an item's audience on the leader |
+//! | `text_embedding` | the embedding of a request's text |
 
 pub(crate) mod audience;
 pub mod histories;
 pub(crate) mod listing;
 mod reasons;
 pub(crate) mod replica_blocks;
+pub(crate) mod text_embedding;
 pub(crate) mod user_exposure;
 pub mod user_query;

@@ -1,6 +1,7 @@
 //! Runs the training jobs for which the cluster metadata names this node as the driver, and reports their progress and
 //! results to the coordinator.
 
+use super::embedding_wait::wait_for_embeddings;
 use super::input_planner::InputPlanner;
 use super::item_copies::copy_items_to_owners;
 use super::snapshot::TrainingSnapshots;
@@ -256,11 +257,22 @@ impl JobRunner {
             record_progress_metrics(&step);
             drop(progress.try_send(to_progress_sample(&step)));
         };
-        on_progress(driver.initial_progress(&job_settings(&job.settings)).map_err(train_error)?);
+        let initial_progress = driver.initial_progress(&job_settings(&job.settings)).map_err(train_error)?;
+        on_progress(initial_progress.clone());
 
         let gateway = self.gateway.in_collection(attempt.collection)?;
         let schema = job_schema(&gateway.collection(), job)?;
         let algorithm_name = job.settings.algorithm.name.as_str();
+        if let Some(encoder) = schema.text_encoder
+            && self.algorithms.iter().any(|known| known.name() == algorithm_name && known.reads_item_texts())
+        {
+            let wait = wait_for_embeddings(&gateway, encoder, |item_count| {
+                let activity = format!("waiting for the text encoder, items left: {item_count}");
+                on_progress(TrainingProgress { activity, ..initial_progress.clone() });
+            });
+            let result = cancel.run_until_cancelled(wait).await;
+            result.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the job was cancelled"))??;
+        }
         let has_ranker = self.algorithms.iter().any(|known| known.name() == algorithm_name && known.model_count() > 1);
         let planner = InputPlanner { peer_client: &*self.peer_client, gateway: &gateway, job, has_ranker, schema };
         let input = planner.plan_input().await?;

@@ -4,6 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`job_runner`] | runs the jobs that this node drives |
+//! | `embedding_wait` | lets a job wait until the items' texts are encoded |
 //! | `input_planner` | creates a job's training snapshot and assigns virtual workers to nodes |
 //! | [`snapshot`] | pins this node's replicas at a training snapshot |
 //! | [`input`] | gives the worker its input from those pins, and stores its model parts |
@@ -21,6 +22,7 @@
 
 pub mod checkpoints;
 pub mod cpu_monitor;
+mod embedding_wait;
 pub mod input;
 mod input_planner;
 pub mod item_cache;

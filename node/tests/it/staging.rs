@@ -28,6 +28,7 @@ fn model(version: u64, state: ModelState, bytes: u64) -> RegisteredModel {
         product_attribute: None,
         full_run_ms: 0,
         is_scheduled: false,
+        text_encoder: None,
         snapshot_positions: Vec::new(),
         parts: vec![part.clone()],
         global: part,

@@ -84,6 +84,7 @@ impl TryFrom<v1::Item> for Item {
             available_from_ms: item.available_from_ms,
             expires_ms: item.expires_ms,
             attributes: item.attributes,
+            text_embeddings: Vec::new(),
         };
         item.validate()?;
         Ok(item)
@@ -117,6 +118,7 @@ mod tests {
             available_from_ms: Some(5),
             expires_ms: Some(6),
             attributes: BTreeMap::from([("year".to_owned(), "1995".to_owned())]),
+            text_embeddings: Vec::new(),
         };
         let state = ItemState { events: 12, ..ItemState::new(item, true) };
         assert_eq!(ItemState::try_from(v1::Item::from(state.clone())).unwrap(), state);

@@ -24,6 +24,7 @@ use docent_types::schedule::TrainingSchedule;
 use docent_types::schema::Schema;
 use docent_types::split::SplitReport;
 use docent_types::study::Study;
+use docent_types::text_encoder::TextEncoder;
 use docent_types::training::{AlgorithmSettings, TrainSettings};
 use docent_types::upgrade::BuildInfo;
 use docent_types::{ClusterId, CollectionId, LogPosition, NodeId, ReplicaId, ShardId};
@@ -149,6 +150,8 @@ pub enum CoordinatorRequest {
         import: Option<u32>,
         report: SaleReport,
     },
+    /// Makes an upload the collection's text encoder, or removes the current one. Since format 36.
+    SetTextEncoder(Option<TextEncoder>),
 }
 
 impl CoordinatorRequest {

@@ -15,6 +15,7 @@
 //! | [`collector`] | what a node's collector has not used |
 //! | [`held_lists`] | storing the lists that wait in a node's memory |
 //! | [`list_changes`] | the changes that the stored erasure lists may lack |
+//! | [`text_encoders`] | checking a text encoder, and how far it has got |
 //! | [`exposure`] | how often a shard's items were shown |
 //! | [`encoding`] | encodes the largest of these messages |
 
@@ -34,6 +35,7 @@ pub mod query;
 pub mod reasons;
 pub mod shard;
 pub mod statistics;
+pub mod text_encoders;
 
 /// The handler that an envelope is addressed to. The numbers are on the wire: never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -61,6 +63,8 @@ pub enum ServiceId {
     HeldLists = 10,
     /// Returns [`list_changes::ListChanges`]. Since format 36.
     ListChanges = 11,
+    /// Handles [`text_encoders::EncoderRequest`]. Since format 36.
+    TextEncoders = 12,
 }
 
 impl ServiceId {
@@ -78,6 +82,7 @@ impl ServiceId {
             ServiceId::Examples => "examples",
             ServiceId::HeldLists => "held_lists",
             ServiceId::ListChanges => "list_changes",
+            ServiceId::TextEncoders => "text_encoders",
         }
     }
 
@@ -96,6 +101,7 @@ impl ServiceId {
             Examples,
             HeldLists,
             ListChanges,
+            TextEncoders,
         ]
         .into_iter()
         .find(|service| *service as u32 == number)

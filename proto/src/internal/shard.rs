@@ -32,6 +32,7 @@ use docent_types::recommendation_store::RecommendationWithEvents;
 use docent_types::results::{ResultsQuery, ShardResults};
 use docent_types::schema::Schema;
 use docent_types::store_row::StoreRow;
+use docent_types::text_encoder::{EncoderId, TextEmbedding};
 use docent_types::user::{Consent, User};
 use docent_types::user_export::StoredUserPage;
 use docent_types::user_vector::UserVector;
@@ -444,11 +445,18 @@ pub enum ReadKind {
     TextQuery {
         version: u64,
         text: String,
+        /// The text's embedding by the version's encoder. Without it, only the words count.
+        embedding: Option<TextEmbedding>,
     },
     /// Each item's values of a field, which is named as in a filter. Since format 36.
     FieldValues {
         name: String,
         is_tags: bool,
+    },
+    /// The embedding of a text. It needs no ids, and the reply is `TextEmbeddings`. Since format 36.
+    TextEmbedding {
+        encoder: EncoderId,
+        text: String,
     },
 }
 
@@ -616,6 +624,8 @@ pub enum ShardResponse {
     RecentItems(Vec<RecentItem>),
     /// Reply to [`ReadKind::FieldValues`].
     FieldValues(PerShard<Vec<Vec<String>>>),
+    /// Reply to [`ReadKind::TextEmbedding`].
+    TextEmbeddings(PerShard<TextEmbedding>),
 }
 
 /// A ranking by popularity. By default all likes count, and recent ones count more.

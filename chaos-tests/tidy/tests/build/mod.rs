@@ -32,7 +32,7 @@ fn all_test_targets_share_one_build_of_the_libraries() {
     let whole_workspace = crates_with_features(&["--workspace".to_owned()]);
     for variable in ["TEST_PACKAGES", "UNIT_TEST_PACKAGES"] {
         let selected = crates_with_features(&make_variable(variable));
-        // The binary differs on purpose, by the features `kafka` and `database`.
+        // The binary differs on purpose, by the features `kafka`, `database` and `encoder`.
         let rebuilt: Vec<_> =
             selected.difference(&whole_workspace).filter(|line| !line.starts_with("docent ")).collect();
         assert!(

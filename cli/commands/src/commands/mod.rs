@@ -12,6 +12,7 @@ pub mod data_key;
 pub mod data_quality;
 pub mod demo;
 pub mod diversity_metrics;
+pub mod encoder;
 pub mod erasure;
 pub mod evaluate;
 pub mod experiments;

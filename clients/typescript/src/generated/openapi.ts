@@ -247,6 +247,31 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/encoder": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /** Show the text encoder, and how far it has got */
+    get: operations["get_encoder"];
+    /**
+     * Make an upload the text encoder
+     * @description The upload holds `config.json`, `modules.json`, `sentence_bert_config.json`, `1_Pooling/config.json`, `tokenizer.json` and `model.safetensors` of a Sentence Transformers model in that order, each after its length as a little-endian 64-bit number. The node loads the model before it responds. Items are encoded in the background, and the next job uses their vectors. Repeating the request changes nothing.
+     */
+    put: operations["put_encoder"];
+    post?: never;
+    /**
+     * Remove the text encoder
+     * @description Later jobs train without it. Stored versions keep theirs.
+     */
+    delete: operations["delete_encoder"];
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/events": {
     parameters: {
       query?: never;
@@ -923,7 +948,7 @@ export interface paths {
     get?: never;
     put?: never;
     /**
-     * Start to upload item vectors or a ranker
+     * Start to upload item vectors, a ranker or a text encoder
      * @description An upload that no job reads is removed after six idle hours. A collection keeps four, and a fifth replaces the one that has been idle for longest.
      */
     post: operations["start_model_upload"];
@@ -943,7 +968,7 @@ export interface paths {
     get?: never;
     put?: never;
     /**
-     * Store a chunk of item vectors or of a ranker's file
+     * Store a chunk of an upload
      * @description Chunks may be sent to any node, in any order and more than once.
      */
     post: operations["put_model_chunk"];
@@ -3394,6 +3419,37 @@ export interface components {
      *     none.
      */
     Empty: Record<string, never>;
+    /** @description A sentence model that turns items' titles and descriptions into vectors. */
+    Encoder: {
+      /**
+       * Format: int64
+       * @description Size of its files.
+       */
+      bytes: number;
+      /**
+       * Format: int32
+       * @description Number of values in each vector.
+       */
+      dim: number;
+      /** @description Hash of its files, in hexadecimal. */
+      hash: string;
+      /** @description The uploader's note on where it comes from. It may be empty. */
+      source: string;
+    };
+    /** @description A collection's text encoder, and how far it has got. */
+    EncoderStatus: {
+      encoder?: components["schemas"]["Encoder"] | null;
+      /** @description Why it cannot go on. */
+      error?: string | null;
+      /** @description Whether `encoder` has encoded every item. */
+      is_complete: boolean;
+      live_encoder?: components["schemas"]["Encoder"] | null;
+      /**
+       * Format: int64
+       * @description Number of items that are known to wait for it.
+       */
+      waiting_items: number;
+    };
     /** @description A node that has a `backup_dir`. */
     ErasureListWriter: {
       /** @description Why its last attempt to write the list failed. Null if it did not, or if another node has succeeded since. */
@@ -4062,10 +4118,10 @@ export interface components {
     /**
      * @description Kind of a problem.
      *
-     *     Values: `no_writes`, `coordinators_unreachable`, `under_replicated`, `replica_lagging`, `member_down`, `certificate_overdue`, `secret_rotation`, `slow_move`, `split_stalled`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`, `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `upgrade_not_finalized`, `coordinators_foreign`, `empty_catalog`, `first_place_taken`, `goal_declined`, `restore_unfinished`, `disk_full_soon`, `model_outdated`, `clock_skew`, `events_stopped`, `connector_failing`, `key_expiring`, `certificate_expiring`, `maintenance_failing`.
+     *     Values: `no_writes`, `coordinators_unreachable`, `under_replicated`, `replica_lagging`, `member_down`, `certificate_overdue`, `secret_rotation`, `slow_move`, `split_stalled`, `purge_stalled`, `erasure_list_outdated`, `backup_failed`, `backup_overdue`, `model_load_failed`, `held_back`, `at_limit`, `undeclared_types`, `split_advised`, `upgrade_not_finalized`, `coordinators_foreign`, `empty_catalog`, `first_place_taken`, `goal_declined`, `restore_unfinished`, `disk_full_soon`, `model_outdated`, `clock_skew`, `events_stopped`, `connector_failing`, `key_expiring`, `certificate_expiring`, `maintenance_failing`, `encoder_failing`.
      * @enum {string}
      */
-    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog" | "first_place_taken" | "goal_declined" | "restore_unfinished" | "disk_full_soon" | "model_outdated" | "clock_skew" | "events_stopped" | "connector_failing" | "key_expiring" | "certificate_expiring" | "maintenance_failing";
+    HealthProblemKind: "no_writes" | "coordinators_unreachable" | "under_replicated" | "replica_lagging" | "member_down" | "certificate_overdue" | "secret_rotation" | "slow_move" | "split_stalled" | "purge_stalled" | "erasure_list_outdated" | "backup_failed" | "backup_overdue" | "model_load_failed" | "held_back" | "at_limit" | "undeclared_types" | "split_advised" | "upgrade_not_finalized" | "coordinators_foreign" | "empty_catalog" | "first_place_taken" | "goal_declined" | "restore_unfinished" | "disk_full_soon" | "model_outdated" | "clock_skew" | "events_stopped" | "connector_failing" | "key_expiring" | "certificate_expiring" | "maintenance_failing" | "encoder_failing";
     /** @description An id: a string of 1 to 256 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
     Id: string | number;
     /** @description One run of `docent import`, or one upload of a file. */
@@ -4880,7 +4936,7 @@ export interface components {
       version: number;
     };
     /**
-     * @description Some item vectors, or a piece of a ranker's file.
+     * @description Some item vectors, or a piece of a ranker's file or of a text encoder.
      * @example {
      *       "data": "AACAPwAAAEA=",
      *       "ids": [
@@ -4955,10 +5011,10 @@ export interface components {
       uploaded_ms: number;
     };
     /**
-     * @description What an upload holds: item vectors, or the model file of a ranker from LightGBM or XGBoost.
+     * @description What an upload holds: item vectors, the model file of a ranker from LightGBM or XGBoost, or a text encoder.
      * @enum {string}
      */
-    ModelImportKind: "vectors" | "ranker";
+    ModelImportKind: "vectors" | "ranker" | "encoder";
     /** @description One file of a model. */
     ModelPart: {
       /**
@@ -6252,6 +6308,25 @@ export interface components {
       one_of?: number[] | null;
     };
     /**
+     * @description Names the upload that becomes the text encoder.
+     * @example {
+     *       "chunks": 44,
+     *       "upload": 7
+     *     }
+     */
+    SetEncoderRequest: {
+      /**
+       * Format: int32
+       * @description Number of chunks that were sent.
+       */
+      chunks: number;
+      /**
+       * Format: int64
+       * @description Id of an upload of the kind `encoder`.
+       */
+      upload: number;
+    };
+    /**
      * @description Body of `PUT /v1/schedules/{name}`. At least one of `every` and `after_events` is required. With both, a job is
      *     queued as soon as either is due.
      * @example {
@@ -6366,7 +6441,7 @@ export interface components {
       trust_browsers?: boolean | null;
     };
     /**
-     * @description Describes the item vectors or the ranker that will be uploaded.
+     * @description Describes the item vectors, the ranker or the text encoder that will be uploaded.
      * @example {
      *       "dim": 2,
      *       "kind": "vectors",
@@ -6376,7 +6451,7 @@ export interface components {
     StartModelUploadRequest: {
       /**
        * Format: int32
-       * @description Number of values in each vector. Vectors require it, and a ranker does not take it.
+       * @description Number of values in each vector. Vectors require it, and the other kinds do not take it.
        */
       dim?: number | null;
       kind: components["schemas"]["ModelImportKind"];
@@ -7274,6 +7349,8 @@ export type DifferenceDirection = components['schemas']['DifferenceDirection'];
 export type DurationQuantiles = components['schemas']['DurationQuantiles'];
 export type EligibilityCheckUsers = components['schemas']['EligibilityCheckUsers'];
 export type Empty = components['schemas']['Empty'];
+export type Encoder = components['schemas']['Encoder'];
+export type EncoderStatus = components['schemas']['EncoderStatus'];
 export type ErasureListWriter = components['schemas']['ErasureListWriter'];
 export type ErasureReceipt = components['schemas']['ErasureReceipt'];
 export type ErrorDetail = components['schemas']['ErrorDetail'];
@@ -7428,6 +7505,7 @@ export type Schedule = components['schemas']['Schedule'];
 export type SchemaChange = components['schemas']['SchemaChange'];
 export type SchemaEffect = components['schemas']['SchemaEffect'];
 export type SearchRangeSpec = components['schemas']['SearchRangeSpec'];
+export type SetEncoderRequest = components['schemas']['SetEncoderRequest'];
 export type SetScheduleRequest = components['schemas']['SetScheduleRequest'];
 export type Shard = components['schemas']['Shard'];
 export type ShardSplit = components['schemas']['ShardSplit'];
@@ -7981,6 +8059,76 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["DataQualityReport"];
+        };
+      };
+    };
+  };
+  get_encoder: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The state of the encoder */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["EncoderStatus"];
+        };
+      };
+    };
+  };
+  put_encoder: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "chunks": 44,
+         *       "upload": 7
+         *     }
+         */
+        "application/json": components["schemas"]["SetEncoderRequest"];
+      };
+    };
+    responses: {
+      /** @description The state of the encoder */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["EncoderStatus"];
+        };
+      };
+    };
+  };
+  delete_encoder: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description The state of the encoder */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["EncoderStatus"];
         };
       };
     };

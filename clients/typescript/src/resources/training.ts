@@ -142,7 +142,7 @@ export class ModelsResource extends Resource {
     return this.routes.json("post", "/v1/models:rollback", { query }, options);
   }
 
-  /** Opens an upload of item vectors or of a ranker. Send them with `putChunk`, and then call `importUpload`. */
+  /** Opens an upload. Send it with `putChunk`, and then call `importUpload`, or `setEncoder` for a text encoder. */
   startUpload(body: api.StartModelUploadRequest, options?: CallOptions): Promise<api.ModelUpload> {
     return this.routes.json("post", "/v1/model-uploads", { body }, options);
   }
@@ -164,6 +164,21 @@ export class ModelsResource extends Resource {
     const parts = { path: { upload }, body };
     const callOptions = withUploadTimeout(options);
     return this.routes.json("post", "/v1/model-uploads/{upload}:import", parts, callOptions, UPLOAD_POLICY);
+  }
+
+  /** Returns the text encoder, and how far it has got. */
+  encoder(options?: CallOptions): Promise<api.EncoderStatus> {
+    return this.routes.json("get", "/v1/encoder", {}, options);
+  }
+
+  /** Makes an upload the text encoder. `docent encoder set` also fetches and uploads the model. */
+  setEncoder(body: api.SetEncoderRequest, options?: CallOptions): Promise<api.EncoderStatus> {
+    return this.routes.json("put", "/v1/encoder", { body }, withUploadTimeout(options), UPLOAD_POLICY);
+  }
+
+  /** Makes later jobs train without a text encoder. */
+  removeEncoder(options?: CallOptions): Promise<api.EncoderStatus> {
+    return this.routes.json("delete", "/v1/encoder", {}, options);
   }
 }
 

@@ -17,6 +17,7 @@ use crate::collector::{BrowserSdkSettings, CollectorBatch, CollectorMessage, Col
 use crate::data_quality::DataQualityReport;
 use crate::document::OpenApi;
 use crate::empty::Empty;
+use crate::encoder::{EncoderStatus, SetEncoderRequest};
 use crate::events::{DeleteEventsResponse, IngestEventsRequest, IngestEventsResponse, ListUserEventsResponse};
 use crate::experiment_plans::ExperimentPlan;
 use crate::experiments::{Experiment, ListExperimentsResponse, StartExperimentRequest};
@@ -1048,13 +1049,13 @@ operations! {
                 .returns::<ActivateModelResponse>("The previous version is live on all nodes")
                 .error(Conflict, "There is no previous version, the nodes are reloading it, or a named one differs"),
         }
-        /// Opens an upload of item vectors or of a ranker.
+        /// Opens an upload of item vectors, a ranker or an encoder.
         StartModelUpload {
             name: "start_model_upload",
             permission: write(&[Train]).audit_admin(),
             rpcs: ["StartModelUpload"],
             StartModelUpload: post("/v1/model-uploads", "start_model_upload")
-                .summary("Start to upload item vectors or a ranker")
+                .summary("Start to upload item vectors, a ranker or a text encoder")
                 .description(
                     "An upload that no job reads is removed after six idle hours. A collection keeps four, and a \
                      fifth replaces the one that has been idle for longest.",
@@ -1069,7 +1070,7 @@ operations! {
             permission: write(&[Train]),
             rpcs: ["PutModelChunk"],
             PutModelChunk: post("/v1/model-uploads/{upload}/chunks", "put_model_chunk")
-                .summary("Store a chunk of item vectors or of a ranker's file")
+                .summary("Store a chunk of an upload")
                 .description("Chunks may be sent to any node, in any order and more than once.")
                 .body::<ModelChunk>()
                 .returns::<Empty>("The chunk is stored")
@@ -1088,6 +1089,44 @@ operations! {
                 .returns::<Job>("The upload's job")
                 .error(NotFound, NO_SUCH_UPLOAD)
                 .error(Conflict, "A chunk is missing, or a version that the settings name is not stored"),
+        }
+        /// Shows the text encoder.
+        GetEncoder {
+            name: "get_encoder",
+            permission: read(&[Train, Operate]),
+            rpcs: ["GetEncoder"],
+            GetEncoder: get("/v1/encoder", "get_encoder")
+                .summary("Show the text encoder, and how far it has got")
+                .returns::<EncoderStatus>("The state of the encoder"),
+        }
+        /// Makes an upload the text encoder.
+        SetEncoder {
+            name: "set_encoder",
+            permission: write(&[Admin]).audit_admin(),
+            rpcs: ["SetEncoder"],
+            PutEncoder: put("/v1/encoder", "put_encoder")
+                .summary("Make an upload the text encoder")
+                .description(
+                    "The upload holds `config.json`, `modules.json`, `sentence_bert_config.json`, \
+                     `1_Pooling/config.json`, `tokenizer.json` and `model.safetensors` of a Sentence Transformers \
+                     model in that order, each after its length as a little-endian 64-bit number. The node loads the \
+                     model before it responds. Items are encoded in the background, and the next job uses their \
+                     vectors. Repeating the request changes nothing.",
+                )
+                .body::<SetEncoderRequest>()
+                .returns::<EncoderStatus>("The state of the encoder")
+                .error(NotFound, NO_SUCH_UPLOAD)
+                .error(Conflict, "A chunk is missing, or the node lacks the memory or the code to run the model"),
+        }
+        /// Removes the text encoder.
+        RemoveEncoder {
+            name: "remove_encoder",
+            permission: write(&[Admin]).audit_admin(),
+            rpcs: ["RemoveEncoder"],
+            DeleteEncoder: delete("/v1/encoder", "delete_encoder")
+                .summary("Remove the text encoder")
+                .description("Later jobs train without it. Stored versions keep theirs.")
+                .returns::<EncoderStatus>("The state of the encoder"),
         }
     }
 

@@ -196,6 +196,7 @@ pub const METRICS: &[(&str, MetricKind, &str)] = &[
     ("docent_store_disk_bytes", Gauge, "Disk space used by the state store, including its write-ahead logs."),
     ("docent_store_memtable_bytes", Gauge, "Memory used by the state store's write buffers."),
     ("docent_store_rebuilds_total", Counter, "Rebuilds of the state store after corruption."),
+    ("docent_texts_encoded_total", Counter, "Items' texts that this node has encoded."),
     ("docent_trace_spans_total", Counter, "Spans of traces, by outcome: exported, failed, or dropped by a full queue."),
     ("docent_train_bytes_exchanged", Gauge, "Bytes transferred between nodes in the last training epoch."),
     ("docent_train_epoch", Gauge, "Current epoch of the training job."),

@@ -7,12 +7,14 @@ use crate::collection::CollectionState;
 use crate::experiment::{ExperimentId, ExperimentState};
 use crate::metadata::{ClusterMetadata, ModelState, RegisteredModel};
 use crate::schema::Schema;
+use crate::text_encoder::{EncoderId, TextEncoder};
 use serde::{Deserialize, Serialize};
 
 /// The [`RegisteredModel::job`] of a version that was restored from a backup. The ids of jobs start at 1.
 pub const RESTORED_MODEL_JOB: u64 = 0;
 
-/// One record of the serving state. A restore applies the records in the order of these variants, one log entry each.
+/// One record of the serving state. A restore applies the text encoders and then the other records in the order of
+/// these variants, one log entry each.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ServingRecord {
     /// The live version, or that of an experiment's arm.
@@ -35,6 +37,8 @@ pub enum ServingRecord {
     },
     /// A key that was active.
     ApiKey(Box<ApiKey>),
+    /// The encoders of the schema and of the versions in the backup. Since format 36.
+    TextEncoders { current: Option<EncoderId>, encoders: Vec<TextEncoder> },
 }
 
 impl RegisteredModel {
@@ -48,6 +52,12 @@ impl CollectionState {
     /// Returns the serving state at `now_ms`, in the order in which it must be restored.
     pub fn serving_records(&self, cluster: &ClusterMetadata, now_ms: i64) -> Vec<ServingRecord> {
         let mut records = Vec::new();
+        if self.text_encoders.is_some() {
+            let current = self.schema.text_encoder;
+            let of_versions = self.serving_versions().filter_map(|version| self.models.get(&version)?.text_encoder);
+            let encoders = self.distinct_encoders(current.into_iter().chain(of_versions));
+            records.push(ServingRecord::TextEncoders { current, encoders: encoders.into_iter().cloned().collect() });
+        }
         for model in self.serving_versions().filter_map(|version| self.models.get(&version)) {
             let schema = self.schema_at_revision(model.schema_revision).map(|schema| Box::new(Schema::clone(schema)));
             records.push(ServingRecord::Model { model: Box::new(model.clone()), schema });

@@ -28,6 +28,7 @@ impl Schema {
             currency: _,
             exchange_rates: _,
             checkout_is_sale: _,
+            text_encoder: _,
             orders: _,
         } = new;
 

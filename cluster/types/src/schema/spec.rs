@@ -358,6 +358,7 @@ impl SchemaSpec {
             currency: self.currency,
             exchange_rates: self.exchange_rates,
             checkout_is_sale: self.checkout_is_sale,
+            text_encoder: None,
             orders: (orders != OrderSettings::default()).then_some(orders),
             collector: self.collector,
         };

@@ -94,6 +94,11 @@ pub trait AlgorithmSpec: Send + Sync {
         None
     }
 
+    /// Returns true if the algorithm reads the items' texts, so that its jobs must wait for their embeddings.
+    fn reads_item_texts(&self) -> bool {
+        false
+    }
+
     /// Returns the name of a removed algorithm whose users should be told to train this one instead.
     fn replaces(&self) -> Option<&'static str> {
         None

@@ -54,6 +54,8 @@ pub enum Feature {
     GoalCounts,
     /// Jobs store how similar items allow for time on offer, distance and rare words.
     SimilarityBeyondChance,
+    /// A collection has text encoders, and its items have their embeddings.
+    TextEncoders,
 }
 
 impl Feature {
@@ -80,6 +82,7 @@ impl Feature {
             | Feature::ContentLists
             | Feature::GoalCounts
             | Feature::SimilarityBeyondChance
+            | Feature::TextEncoders
             | Feature::RevenueByCurrency
             | Feature::MergedEnrollments
             | Feature::SaleReports

@@ -1,6 +1,8 @@
 //! What all channels of a version know about the whole catalog, and how much of it a query may read.
 
-use super::content::{TextAnalysis, exact_number_terms, extract_terms, named_label_terms, own_id_term, text_terms};
+use super::content::{
+    TextAnalysis, exact_number_terms, extract_terms, named_label_terms, own_id_term, text_terms, with_text_embedding,
+};
 use crate::part::{ItemAttributeTypes, ItemContent};
 use crate::windows::FeatureWindows;
 use docent_model::content::{SparseVector, Vocabulary};
@@ -8,6 +10,7 @@ use docent_model::embedding::PcaProjection;
 use docent_model::priors::ContextPrior;
 use docent_types::context::ContextFeature;
 use docent_types::item::Item;
+use docent_types::text_encoder::{EncoderId, TextEmbedding};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -30,6 +33,9 @@ pub(crate) struct CatalogStatistics {
     /// True if the schema had an anonymity threshold, so that pairs of items come from several users.
     pub(crate) has_anonymity_threshold: bool,
     pub(crate) windows: FeatureWindows,
+    /// The encoder whose embeddings the model reads. It is stored in a section of its own.
+    #[serde(skip)]
+    pub(crate) text_encoder: Option<EncoderId>,
 }
 
 impl CatalogStatistics {
@@ -40,6 +46,8 @@ impl CatalogStatistics {
         }
         let analysis = self.text_analysis();
         let mut content = extract_terms(item, &self.attribute_types, &self.windows.features, analysis);
+        content.embedding =
+            with_text_embedding(content.embedding, &self.attribute_types, self.text_encoder, &item.text_embeddings);
         // An id that no tag refers to is not content, and would give every item an unknown term.
         let own_id = own_id_term(item, analysis);
         if !self.vocabulary.contains(own_id) {
@@ -60,6 +68,13 @@ impl CatalogStatistics {
         let analysis = self.text_analysis();
         let labels = named_label_terms(text, analysis, |term| self.vocabulary.contains(term));
         [text_terms(text, analysis), labels].map(|terms| self.vocabulary.vector(&terms))
+    }
+
+    /// Returns the TF-IDF vector of an item that has nothing but this embedding.
+    pub(crate) fn embedding_vector(&self, embedding: &TextEmbedding) -> SparseVector {
+        let embeddings = std::slice::from_ref(embedding);
+        let embedding = with_text_embedding(Vec::new(), &self.attribute_types, self.text_encoder, embeddings);
+        self.tf_idf_vector(&ItemContent { embedding, ..ItemContent::default() })
     }
 
     /// Returns the analysis that produced the vocabulary's terms.

@@ -38,6 +38,7 @@ use docent_train::{SLOTS, wire};
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::Item;
 use docent_types::query::FeatureContribution;
+use docent_types::text_encoder::TextEmbedding;
 use docent_types::{Result, Slot};
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::cell::OnceCell;
@@ -632,8 +633,8 @@ impl Retriever for CompositeIndex {
         CompositeQuery { viewed_available_from_ms: viewed.available_from_ms(), ..query }.encode()
     }
 
-    fn text_query(&self, text: &str) -> Option<EncodedQuery> {
-        CompositeQuery::for_text(&self.model, text)?.encode()
+    fn text_query(&self, text: &str, embedding: Option<&TextEmbedding>) -> Option<EncodedQuery> {
+        CompositeQuery::for_text(&self.model, text, embedding)?.encode()
     }
 
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {

@@ -4,6 +4,7 @@ use super::CompositePreset;
 use super::similarity::fitted::{SIMILARITY_SECTION, SimilarityParameters};
 use super::similarity::{CatalogAtTraining, SimilarityScorer};
 use crate::channels::content::ContentChannel;
+use crate::channels::content::text_width;
 use crate::channels::ease::EaseChannel;
 use crate::channels::fresh::FreshChannel;
 use crate::channels::gradient::SequenceGlobal;
@@ -37,6 +38,8 @@ use std::sync::Arc;
 
 /// The name of the section with the [`StoredRatings`], which belongs to no channel. It needs format 35.
 const RATINGS_SECTION: &str = "ratings";
+/// The name of the section with the id of the text encoder. A schema has one only from format 36 on.
+const TEXT_ENCODER_SECTION: &str = "text_encoder";
 
 /// What the term `ratings` reads.
 #[derive(Serialize, Deserialize)]
@@ -97,6 +100,9 @@ impl CompositeGlobal {
         if let Some(extension) = &statistics.vocabulary.extension {
             channels.insert(ContentChannel.name(), wire::encode(extension).into());
         }
+        if let Some(encoder) = &statistics.text_encoder {
+            channels.insert(TEXT_ENCODER_SECTION, wire::encode(encoder).into());
+        }
         channels.update(trained_sections);
         if statistics.has_content
             && let Some(section) = trained_sections.get(SIMILARITY_SECTION)
@@ -115,7 +121,7 @@ impl CompositeGlobal {
         self.channels.insert(RATINGS_SECTION, wire::encode(&StoredRatings { weight, model }).into());
     }
 
-    /// Decodes and validates a part, and completes its vocabulary from the content channel's section.
+    /// Decodes and validates a part, and completes its statistics from the sections that extend them.
     ///
     /// # Errors
     /// Any [`PartFormatError`]; never panics.
@@ -124,6 +130,8 @@ impl CompositeGlobal {
         if let Some(section) = global.channels.non_empty(ContentChannel.name()) {
             global.statistics.vocabulary.extension = Some(decode_exact(section)?);
         }
+        global.statistics.text_encoder = global.optional_section(TEXT_ENCODER_SECTION, |_| true)?;
+        global.statistics.projection.text_width = text_width(global.statistics.text_encoder);
         global.validate()?;
         Ok(global)
     }
@@ -230,11 +238,10 @@ impl ModelParameters {
         if global.ranker.kind() != preset.ranker {
             return Err(PartFormatError::Corrupt("it belongs to a model with another kind of ranker"));
         }
-        if let Some(unknown) = global
-            .channels
-            .names()
-            .find(|name| ![RATINGS_SECTION, SIMILARITY_SECTION].contains(name) && preset.channel_index(name).is_none())
-        {
+        if let Some(unknown) = global.channels.names().find(|name| {
+            ![RATINGS_SECTION, SIMILARITY_SECTION, TEXT_ENCODER_SECTION].contains(name)
+                && preset.channel_index(name).is_none()
+        }) {
             return Err(PartFormatError::UnknownChannel(unknown.to_owned()));
         }
         let windows = &global.statistics.windows;

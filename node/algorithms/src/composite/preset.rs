@@ -235,6 +235,10 @@ impl AlgorithmSpec for CompositePreset {
         vector_algorithm.complete(settings)
     }
 
+    fn reads_item_texts(&self) -> bool {
+        self.ranker == RankerKind::Learned
+    }
+
     fn import_kind(&self) -> Option<ModelImportKind> {
         (self.ranker == RankerKind::Learned).then_some(ModelImportKind::Ranker)
     }

@@ -19,6 +19,7 @@ use docent_serving::algorithm::{RowsByItem, ServingModel, UserFeedback};
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::context::{EncodedContext, HOUR_KEY, WEEKDAY_KEY, WEEKDAYS};
 use docent_types::schema::attribute::AttributeType;
+use docent_types::text_encoder::TextEmbedding;
 use docent_types::{HOUR_MS, ItemId, Result};
 use std::cmp::Reverse;
 
@@ -42,6 +43,8 @@ const MAX_LOCATIONS: usize = 16;
 const MAX_VISIT_ITEMS: usize = 32;
 /// The weight of the categories and tags that a request's text could name, if its words have 1.
 const NAMED_LABELS_WEIGHT: f32 = 0.5;
+/// The weight of the embedding of a request's text, on the same scale.
+const TEXT_EMBEDDING_WEIGHT: f32 = 2.0;
 
 /// What an item shard returns about an item in a user's history.
 pub(super) struct ContentPayload<'a> {
@@ -331,9 +334,19 @@ impl CompositeQuery {
     }
 
     /// Builds the query for the items whose content is like a text, or returns `None` if that has no usable word.
-    pub(super) fn for_text(model: &ModelParameters, text: &str) -> Option<CompositeQuery> {
+    pub(super) fn for_text(
+        model: &ModelParameters,
+        text: &str,
+        embedding: Option<&TextEmbedding>,
+    ) -> Option<CompositeQuery> {
         let [words, labels] = model.statistics.text_vectors(text);
-        let profile = content_profile(&[(&words, 1.0), (&labels, NAMED_LABELS_WEIGHT)], MAX_PROFILE_TERMS);
+        let embedding = embedding.filter(|_| !words.is_empty());
+        let axes = embedding.map(|embedding| model.statistics.embedding_vector(embedding)).unwrap_or_default();
+        let mut vectors = vec![(&words, 1.0), (&labels, NAMED_LABELS_WEIGHT)];
+        if !axes.is_empty() {
+            vectors.push((&axes, TEXT_EMBEDDING_WEIGHT));
+        }
+        let profile = content_profile(&vectors, MAX_PROFILE_TERMS);
         let query = CompositeQuery {
             history_len: 1,
             similarity_evidence: Some(SimilarityEvidence::ContentOnly),

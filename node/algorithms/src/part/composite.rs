@@ -22,7 +22,7 @@ pub(crate) type ItemAttributeTypes = BTreeMap<String, AttributeType>;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ItemContent {
     pub terms: TermFrequencies,
-    /// The item's attributes of type `vector`, quantized.
+    /// The item's attributes of type `vector` and then the embedding of its text, quantized.
     pub embedding: QuantizedEmbedding,
     /// Latitude and longitude in degrees.
     pub location: Option<[f32; 2]>,

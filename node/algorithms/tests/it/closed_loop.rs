@@ -113,6 +113,7 @@ fn staged(version: u64, outcome: &JobResult) -> RegisteredModel {
         product_attribute: None,
         full_run_ms: 0,
         is_scheduled: false,
+        text_encoder: None,
         snapshot_positions: Vec::new(),
         parts: Vec::new(),
         global: ModelPart { keyspace: Keyspace::Items, slots, hash: [0; 32], bytes: 0, holders: Vec::new() },

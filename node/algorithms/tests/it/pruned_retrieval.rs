@@ -117,14 +117,14 @@ async fn a_text_finds_only_the_items_with_its_words_even_if_they_are_newer_than_
     states.push(visible(Item { categories: vec!["Bonsai".into()], ..stub("filed") }));
     let index = build_index(&states);
     let without_items = build_index(&[]);
-    let search = |text: &str| top_items(&*index, &without_items.text_query(text).unwrap(), None, 20);
+    let search = |text: &str| top_items(&*index, &without_items.text_query(text, None).unwrap(), None, 20);
 
     assert_eq!(search("I want to become a better MANAGER"), ["titled"]);
     assert_eq!(search(&"<p>sourdough</p> ".repeat(1_000)), ["described"]);
     assert_eq!(search("bonsai"), ["filed"]);
     assert_eq!(search("about cluster-2").len(), 10);
     assert!(search("xylophone").is_empty());
-    assert!(index.text_query(" ?! ").is_none());
+    assert!(index.text_query(" ?! ", None).is_none());
 }
 
 #[tokio::test]

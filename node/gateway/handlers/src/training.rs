@@ -1,6 +1,7 @@
 //! Lists, starts and removes training jobs, schedules and studies.
 
 mod convert;
+mod encoder;
 mod model_uploads;
 
 use docent_api::operations::Operation;

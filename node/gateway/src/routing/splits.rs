@@ -201,6 +201,8 @@ fn owner_of_item_command(view: &MetadataView, command: &ItemCommand) -> Option<S
         | ItemCommand::Restore(_)
         | ItemCommand::RestoreDone(_)
         | ItemCommand::RestoreTakeDowns { .. }
+        | ItemCommand::PutEmbeddings(_)
+        | ItemCommand::RemoveEmbeddings { .. }
         | ItemCommand::UndoImport { .. }
         | ItemCommand::Split(_) => return None,
     };

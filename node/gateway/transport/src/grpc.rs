@@ -508,6 +508,19 @@ impl Docent for GrpcService {
         to_grpc_response(result, |()| v1::RemoveExperimentResponse {})
     }
 
+    async fn get_encoder(&self, _: v1::GetEncoderRequest) -> GrpcResult<v1::EncoderStatus> {
+        to_grpc_response(self.gateway.training().get_encoder().await, model_uploads::to_encoder_status)
+    }
+
+    async fn set_encoder(&self, request: v1::SetEncoderRequest) -> GrpcResult<v1::EncoderStatus> {
+        let request = docent_api::encoder::SetEncoderRequest { upload: request.upload, chunks: request.chunks };
+        to_grpc_response(self.gateway.training().set_encoder(request).await, model_uploads::to_encoder_status)
+    }
+
+    async fn remove_encoder(&self, _: v1::RemoveEncoderRequest) -> GrpcResult<v1::EncoderStatus> {
+        to_grpc_response(self.gateway.training().remove_encoder().await, model_uploads::to_encoder_status)
+    }
+
     async fn start_model_upload(&self, request: v1::StartModelUploadRequest) -> GrpcResult<v1::ModelUpload> {
         model_uploads::start(&self.gateway, request).await
     }

@@ -14,7 +14,7 @@
 //! | `collections` | handlers that create, describe and drop collections |
 //! | `listing` | handlers for pages of items, users and jobs |
 //! | `imports` | handlers for imports, uploads and data quality |
-//! | `model_uploads` | handlers that import item vectors and rankers |
+//! | `model_uploads` | handlers that import item vectors and rankers, or set the text encoder |
 //! | `recommend` | handlers for recommendations |
 //! | `results` | handlers for what lists have earned |
 //! | `admin` | handlers for the cluster, models, jobs and health |
@@ -256,6 +256,9 @@ fn handler(route: Route) -> RouteHandler {
         Route::StartModelUpload => boxed(model_uploads::start),
         Route::PutModelChunk => boxed(model_uploads::put_chunk),
         Route::ImportModel => boxed(model_uploads::import),
+        Route::GetEncoder => boxed(model_uploads::get_encoder),
+        Route::PutEncoder => boxed(model_uploads::set_encoder),
+        Route::DeleteEncoder => boxed(model_uploads::remove_encoder),
         Route::PostExperiments => boxed(experiments::start),
         Route::PlanExperiment => boxed(experiments::plan),
         Route::GetExperiments => boxed(experiments::list),

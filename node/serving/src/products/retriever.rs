@@ -17,6 +17,7 @@ use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::{Item, ItemState};
 use docent_types::product::product_id;
 use docent_types::query::FeatureContribution;
+use docent_types::text_encoder::TextEmbedding;
 use docent_types::{ItemId, Result};
 use foldhash::fast::RandomState;
 use parking_lot::RwLock;
@@ -355,8 +356,8 @@ impl Retriever for ProductRetriever {
         self.products.similar_items_query(&self.model_id(id), evidence)
     }
 
-    fn text_query(&self, text: &str) -> Option<EncodedQuery> {
-        self.products.text_query(text)
+    fn text_query(&self, text: &str, embedding: Option<&TextEmbedding>) -> Option<EncodedQuery> {
+        self.products.text_query(text, embedding)
     }
 
     fn item_payloads(&self, ids: &[&str], kind: &ItemPayloadKind) -> Result<Vec<Option<Vec<f32>>>> {

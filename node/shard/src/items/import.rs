@@ -61,6 +61,7 @@ fn apply_line(before: &ItemRecord, mut change: ItemChange, should_replace: bool)
         change.expires_ms = Some(before.suspended_expires_ms);
     }
     change.apply_to(&mut item);
+    item.inherit_embeddings(&before.item);
     item
 }
 
@@ -271,6 +272,7 @@ impl UndoRecord {
         if limits.validate_item(&item).is_err() {
             return UndoResult::ChangedSince;
         }
+        item.inherit_embeddings(&record.item);
         record.item = item;
         if entry.took_down {
             record.is_taken_down = false;

@@ -127,6 +127,8 @@ impl ItemShard {
             }
             ItemCommand::Delete { item_id, keep_labels } => self.delete(tx, item_id, keep_labels),
             ItemCommand::Change { changes } => self.apply_changes(tx, changes),
+            ItemCommand::PutEmbeddings(embeddings) => self.put_embeddings(tx, embeddings),
+            ItemCommand::RemoveEmbeddings { item_ids, kept } => self.remove_embeddings(tx, item_ids, &kept),
             ItemCommand::Digest => Ok((ItemOutcome::Done, ApplyEffects::default())),
             // A split command is applied only if no other command wraps it.
             ItemCommand::Split(_) => Ok((ItemOutcome::NotServing, ApplyEffects::default())),
@@ -263,7 +265,7 @@ impl ItemShard {
     ) -> Result<(ItemOutcome, ApplyEffects)> {
         let mut effects = ApplyEffects::default();
         let mut skipped = Vec::new();
-        for (index, (item, take_down)) in (0..).zip(items) {
+        for (index, (mut item, take_down)) in (0..).zip(items) {
             let stored = self.item_record(tx, &item.item_id)?;
             let stored_take_down = stored.as_ref().map(|record| record.is_taken_down);
             let tombstone = if stored_take_down.is_none() { self.tombstone(tx, &item.item_id)? } else { None };
@@ -279,6 +281,10 @@ impl ItemShard {
             }
             let was_taken_down = stored_take_down.or(tombstone.map(|tombstone| tombstone.is_taken_down));
             let is_taken_down = take_down || was_taken_down.unwrap_or(false);
+            match &stored {
+                Some(record) => item.inherit_embeddings(&record.item),
+                None => item.text_embeddings.clear(),
+            }
             let taken_down_ms = stored.and_then(|record| record.taken_down_ms);
             let record = ItemRecord { taken_down_ms, ..ItemRecord::new(item, is_taken_down) };
             tx.put(self.key(RecordKind::Item, &record.item.item_id), encode(&record));

@@ -85,6 +85,9 @@ fn model(items: &mut BTreeMap<ItemId, ModelItem>, command: ItemCommand) -> ItemO
             unreachable!("these commands are tested in imports.rs")
         }
         ItemCommand::Digest => {}
+        ItemCommand::PutEmbeddings(_) | ItemCommand::RemoveEmbeddings { .. } => {
+            unreachable!("these commands are tested in embeddings.rs")
+        }
         ItemCommand::Split(_) => unreachable!("the steps of a split are tested in splits.rs"),
         ItemCommand::Idempotent { command, .. } => return model(items, *command),
         ItemCommand::Restore(_)

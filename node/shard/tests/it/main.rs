@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod blocks;
+mod embeddings;
 mod erasure_list;
 mod event_expiry;
 mod format_35;

@@ -76,6 +76,7 @@ fn model_version(request: &ShardRequest) -> Option<u64> {
             ReadKind::Metadata
             | ReadKind::StoreMetadata { .. }
             | ReadKind::ClickPayload
+            | ReadKind::TextEmbedding { .. }
             | ReadKind::FieldValues { .. } => None,
         },
         _ => None,

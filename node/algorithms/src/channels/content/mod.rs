@@ -8,6 +8,7 @@ mod cold_start_list;
 mod profile_lookup;
 mod term_extraction;
 mod text;
+mod text_embedding;
 mod unknown_terms;
 
 pub(crate) use profile_lookup::ProfileLookup;
@@ -16,6 +17,7 @@ pub(crate) use term_extraction::{
     text_terms,
 };
 pub(crate) use text::TextAnalysis;
+pub(crate) use text_embedding::{text_width, with_text_embedding};
 
 use super::{
     CandidateList, CandidateRequest, CatalogStatistics, Channel, ChannelIndex, ChannelInput, ChannelScores,

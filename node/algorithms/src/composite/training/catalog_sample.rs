@@ -2,6 +2,7 @@
 
 use crate::channels::content::{
     CATEGORIES_FIELD, MAX_LABEL_BYTES, TextAnalysis, exact_number_terms, extract_terms, field_terms,
+    with_text_embedding,
 };
 use crate::composite::similarity::fitted::MAX_COMPARED_FIELDS;
 use crate::part::{ItemAttributeTypes, ItemContent};
@@ -17,14 +18,14 @@ use std::collections::{BTreeMap, BTreeSet};
 const ITEMS_PER_VIRTUAL_WORKER: usize = 8;
 
 /// Returns a virtual worker's items with the smallest fingerprints. Stubs are left out, because the time at which they
-/// reach their shard must not affect the model.
+/// reach their shard must not affect the model. So are embeddings, because workers' messages have no numbered fields.
 pub(super) fn sample_items(input: &dyn ItemInput, virtual_worker: u16) -> Result<Vec<Item>, TrainError> {
     let mut sample: Vec<(u64, Item)> = Vec::new();
     input.visit_items(virtual_worker, &mut |item| {
         let key = fingerprint(item.item_id.as_str());
         let position = sample.partition_point(|(other, _)| *other < key);
         if position < ITEMS_PER_VIRTUAL_WORKER && item.has_content() {
-            sample.insert(position, (key, item.clone()));
+            sample.insert(position, (key, Item { text_embeddings: Vec::new(), ..item.clone() }));
             sample.truncate(ITEMS_PER_VIRTUAL_WORKER);
         }
     })?;
@@ -80,6 +81,8 @@ impl TrainingAttributeTypes {
     pub(super) fn extract_content(&self, item: &Item, schema: &Schema) -> ItemContent {
         let mut content = extract_terms(item, &self.all, &schema.features, TextAnalysis::Subwords);
         content.terms.extend(exact_number_terms(item, &self.inferred));
+        content.embedding =
+            with_text_embedding(content.embedding, &self.all, schema.text_encoder, &item.text_embeddings);
         content
     }
 }

@@ -6,6 +6,7 @@
 use super::catalog_sample::TrainingAttributeTypes;
 use super::timeline::TimelineView;
 use super::untrained_items::{MAX_UNTRAINED_PER_VIRTUAL_WORKER, UntrainedSummary};
+use crate::channels::content::text_width;
 use crate::channels::{CatalogStatistics, SearchLimits};
 use crate::part::{ItemActivity, ItemContent, PartItem, VectorPart};
 use crate::ranker::learned::LearnedRankerOptions;
@@ -225,7 +226,8 @@ pub(super) fn fit_statistics(
 
     let mut contents: Vec<&mut ItemContent> =
         sample.iter_mut().map(|item| &mut item.content).chain(&mut untrained_sample).collect();
-    let projection = PcaProjection::fit(contents.iter().map(|content| &content.embedding));
+    let projection =
+        PcaProjection::fit(contents.iter().map(|content| &content.embedding), text_width(schema.text_encoder));
     let embedding_terms: Vec<TermFrequencies> =
         contents.iter().map(|content| projection.terms(&content.embedding)).collect();
     let items_per_sampled_item = item_count as f64 / contents.len().max(1) as f64;
@@ -278,6 +280,7 @@ pub(super) fn fit_statistics(
         has_clock: options.time_context,
         has_anonymity_threshold: schema.anonymity_threshold > NO_ANONYMITY_THRESHOLD,
         windows: FeatureWindows { features: schema.features.clone(), end_day: last_day.unwrap_or(0) },
+        text_encoder: schema.text_encoder,
     };
     (statistics, term_priors, metrics.map(|(name, value)| (name.to_owned(), value)).into())
 }

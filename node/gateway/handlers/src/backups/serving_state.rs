@@ -241,7 +241,8 @@ fn move_key(key: &mut ApiKey, target: CollectionId) -> Result<()> {
 
 fn has_model_part(collection: &CollectionState, hash: [u8; 32]) -> bool {
     let mut parts = collection.models.values().flat_map(|model| model.parts.iter().chain([&model.global]));
-    parts.any(|part| part.hash == hash)
+    let mut chunks = collection.text_encoders.iter().flatten().flat_map(|encoder| &encoder.package.chunks);
+    parts.any(|part| part.hash == hash) || chunks.any(|chunk| chunk.hash == hash)
 }
 
 fn alive_nodes(metadata: &ClusterMetadata) -> impl Iterator<Item = NodeId> + '_ {

@@ -1,4 +1,4 @@
-//! Receives item vectors and rankers in chunks, and queues the jobs that import them.
+//! Receives item vectors, rankers and text encoders in chunks, and queues the jobs that import the first two.
 //!
 //! A chunk is stored on two nodes before the cluster metadata records it, so any gateway can continue an upload.
 
@@ -20,6 +20,7 @@ use docent_types::model_import::{
     ModelUploadChange, RankerSamples, UploadedChunk, encode_vector_chunk,
 };
 use docent_types::training::{RawSettings, TrainSettings};
+use docent_types::upgrade::Feature;
 use docent_types::{Error, ErrorKind, NodeId, Result, codec};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
@@ -40,6 +41,9 @@ impl<'a> TrainingHandlers<'a> {
     pub fn start_model_upload(self, request: StartModelUploadRequest) -> BoxFuture<'a, Result<ModelUpload>> {
         let work = async move {
             let kind = request.kind;
+            if kind == ModelImportKind::Encoder {
+                self.gateway.newest_metadata().require_format(Feature::TextEncoders.format(), "a text encoder")?;
+            }
             let import = new_import(request, self.gateway.clock().now_ms())?;
             let id = import.id;
             let change = ModelUploadChange::Start { kind, import };
@@ -49,7 +53,7 @@ impl<'a> TrainingHandlers<'a> {
         self.gateway.admit(Operation::StartModelUpload, work)
     }
 
-    /// Validates and stores one chunk. `data` is a piece of a ranker's file, or the vectors of `ids`.
+    /// Validates and stores one chunk. `data` is a piece of a file, or the vectors of `ids`.
     ///
     /// # Errors
     /// `Invalid`, naming the field; those of [`CollectionState::check_model_chunk`]; `Unavailable` if too few nodes
@@ -65,8 +69,8 @@ impl<'a> TrainingHandlers<'a> {
                 ModelImportKind::Vectors => {
                     block_in_place_if(true, || encode_vector_chunk(&ids, data, upload.import.dim, |id| view.slot(id)))?
                 }
-                ModelImportKind::Ranker if ids.is_empty() => data.to_vec(),
-                ModelImportKind::Ranker => return Err(Error::invalid("ids", "the chunks of a ranker have no ids")),
+                _ if ids.is_empty() => data.to_vec(),
+                _ => return Err(Error::invalid("ids", "only the chunks of vectors have ids")),
             };
             let hash = blake3::hash(&content).into();
             let chunk = UploadedChunk { hash, bytes: content.len() as u64, rows: ids.len() as u32 };
@@ -104,6 +108,10 @@ impl<'a> TrainingHandlers<'a> {
                 return Ok(job.clone());
             }
             let upload = collection.model_upload(id)?;
+            if upload.kind == ModelImportKind::Encoder {
+                let message = format!("upload {id} is a text encoder, which no job imports; set it as the encoder");
+                return Err(Error::new(ErrorKind::Conflict, message));
+            }
             if upload.kind != kind {
                 return Err(Error::invalid("samples", "a ranker requires samples, and vectors do not take them"));
             }
@@ -140,7 +148,7 @@ impl<'a> TrainingHandlers<'a> {
     }
 
     /// Returns the collection once this node has seen what the client has sent through others, if it has sent it.
-    async fn wait_for_upload(self, id: u64, chunk_count: u32) -> Result<Arc<CollectionState>> {
+    pub(super) async fn wait_for_upload(self, id: u64, chunk_count: u32) -> Result<Arc<CollectionState>> {
         let has_arrived = |collection: &CollectionState| match collection.model_uploads.get(&id) {
             Some(upload) => upload.chunks.len() >= chunk_count as usize,
             None => collection.job_for_upload(id).is_some(),
@@ -230,8 +238,8 @@ fn new_import(request: StartModelUploadRequest, now_ms: i64) -> Result<ModelImpo
         (ModelImportKind::Vectors, _) => {
             return Err(Error::invalid("dim", format!("a vector must have 1 to {MAX_IMPORTED_DIM} numbers")));
         }
-        (ModelImportKind::Ranker, None) => 0,
-        (ModelImportKind::Ranker, Some(_)) => return Err(Error::invalid("dim", "a ranker does not take dim")),
+        (_, None) => 0,
+        (_, Some(_)) => return Err(Error::invalid("dim", "only vectors take dim")),
     };
     let source = request.source.unwrap_or_default();
     if source.len() > MAX_SOURCE_BYTES {

@@ -28,6 +28,12 @@ fn encode_serving_record(SealedServingRecord { record, sealed }: SealedServingRe
         ServingRecord::Model { model, .. } => page.model = Some(v1::Model::from(&*model)),
         ServingRecord::Experiment(experiment) => page.experiment = experiment.definition.name,
         ServingRecord::ApiKey(_) => page.is_api_key = true,
+        ServingRecord::TextEncoders { encoders, .. } => {
+            for chunk in encoders.iter().flat_map(|encoder| &encoder.package.chunks) {
+                let hash = blake3::Hash::from_bytes(chunk.hash).to_string();
+                page.encoder_parts.push(v1::ModelPart { hash, bytes: chunk.bytes, ..v1::ModelPart::default() });
+            }
+        }
         ServingRecord::Activation { .. } => {}
     }
     page

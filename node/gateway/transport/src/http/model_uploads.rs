@@ -1,4 +1,4 @@
-//! Handlers that import item vectors and rankers.
+//! Handlers that import item vectors and rankers, and those of the text encoder.
 
 use super::admin::parse_id_before_action;
 use super::body::StrictJson;
@@ -8,6 +8,7 @@ use axum::extract::State;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use docent_api::Empty;
+use docent_api::encoder::{EncoderStatus, SetEncoderRequest};
 use docent_api::jobs::Job;
 use docent_api::model_uploads::{ImportModelRequest, ModelChunk, ModelUpload, StartModelUploadRequest};
 use docent_types::Error;
@@ -40,4 +41,19 @@ pub(super) async fn import(
     let upload = parse_id_before_action(path, "upload", ":import")?;
     let samples = body.samples.map(TryInto::try_into).transpose()?;
     Ok(axum::Json(app.gateway.training().import_model(upload, body.chunks, body.settings, samples).await?.into()))
+}
+
+pub(super) async fn get_encoder(State(app): State<HttpState>) -> JsonResult<EncoderStatus> {
+    Ok(axum::Json(app.gateway.training().get_encoder().await?))
+}
+
+pub(super) async fn set_encoder(
+    State(app): State<HttpState>,
+    StrictJson(body): StrictJson<SetEncoderRequest>,
+) -> JsonResult<EncoderStatus> {
+    Ok(axum::Json(app.gateway.training().set_encoder(body).await?))
+}
+
+pub(super) async fn remove_encoder(State(app): State<HttpState>) -> JsonResult<EncoderStatus> {
+    Ok(axum::Json(app.gateway.training().remove_encoder().await?))
 }

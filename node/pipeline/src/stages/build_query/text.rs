@@ -2,13 +2,14 @@
 
 use super::personalized_similar::{best_unboosted, order_by_taste};
 use super::{PreparedQuery, read_item_query};
-use crate::backend::PipelineBackend;
+use crate::backend::{PipelineBackend, read_one_shard};
 use crate::context::QueryContext;
 use crate::report::QueryReport;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::query::EncodedQuery;
-use docent_proto::internal::shard::{ReadKind, RetrievalSource};
+use docent_proto::internal::shard::{ItemReadRequest, ReadKind, RetrievalSource, ShardRequest, ShardResponse};
 use docent_types::limits::MAX_RESPONSE_ITEMS;
+use docent_types::text_encoder::TextEmbedding;
 use docent_types::{ItemId, Result};
 
 /// The number of matches from which a page is filled, beyond its own size. Boosts, caps and taste choose among them.
@@ -23,7 +24,13 @@ pub(super) async fn model_query(
 ) -> Result<Option<EncodedQuery>> {
     // Any shard can encode a text. Routing by its hash spreads the load.
     let routing_id = ItemId::new(fingerprint(text).to_string())?;
-    let kind = ReadKind::TextQuery { version, text: text.to_owned() };
+    let embedding = read_embedding(context, version, text, &routing_id).await.unwrap_or_else(|error| {
+        // The cause may name files and nodes, which `docent status` shows only to operators.
+        tracing::debug!(%error, "could not encode the text of a request");
+        report.warn("text was matched by its words alone, because the text encoder is busy or does not work");
+        None
+    });
+    let kind = ReadKind::TextQuery { version, text: text.to_owned(), embedding };
     let query = read_item_query(context, version, kind, &routing_id).await?;
     if version == 0 {
         report.warn("text needs a model; run `docent train`");
@@ -31,6 +38,27 @@ pub(super) async fn model_query(
         report.warn("text had no effect: it has no usable word, or the model's algorithm does not read content");
     }
     Ok(query)
+}
+
+/// Returns the text's embedding by the version's own encoder, or `None` if it has none.
+async fn read_embedding(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    version: u64,
+    text: &str,
+    routing_id: &ItemId,
+) -> Result<Option<TextEmbedding>> {
+    let backend = context.backend;
+    let Some(encoder) = backend.collection().models.get(&version).and_then(|model| model.text_encoder) else {
+        return Ok(None);
+    };
+    let shard = backend.item_shard(routing_id)?;
+    let kind = ReadKind::TextEmbedding { encoder, text: text.to_owned() };
+    let request = ShardRequest::ReadItems(ItemReadRequest { kind, shards: vec![(shard, vec![routing_id.clone()])] });
+    let extract_results = |response| match response {
+        ShardResponse::TextEmbeddings(results) => Some(results),
+        _ => None,
+    };
+    read_one_shard(backend, shard, version, &request, extract_results, context.partial_deadline(40)).await.map(Some)
 }
 
 /// Limits the query's first channel to the items that match at all, and lets `taste` re-order them.

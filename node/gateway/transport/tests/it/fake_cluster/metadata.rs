@@ -68,6 +68,7 @@ fn live_model(settings: TrainSettings) -> RegisteredModel {
         product_attribute: None,
         full_run_ms: 0,
         is_scheduled: false,
+        text_encoder: None,
         snapshot_positions: Vec::new(),
         parts: Vec::new(),
         global: ModelPart { keyspace: Keyspace::Items, slots, hash: [0; 32], bytes: 0, holders: Vec::new() },

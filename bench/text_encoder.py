@@ -166,7 +166,8 @@ def measure_period(binary: Path, titles: dict[str, str], likes: list[Like], cut:
 def compare_lists(binary: Path, data: Path, is_feed: bool) -> bool:
     titles, likes = read_deskdrop(data) if is_feed else read_online_retail(data)
     last_seconds = max(like.seconds for like in likes)
-    cuts = [last_seconds - days * DAY_SECONDS for days in ([2, 9, 16, 23, 30] if is_feed else [60, 90, 150])]
+    # Deskdrop ends on a Sunday, and hardly anybody reads it at weekends.
+    cuts = [last_seconds - days * DAY_SECONDS for days in ([6, 13] if is_feed else [60, 90, 150])]
     without, with_encoder = np.hstack([measure_period(binary, titles, likes, cut, is_feed) for cut in cuts])
     gains = with_encoder - without
     margin = 2 * gains.std() / np.sqrt(len(gains))

@@ -227,8 +227,6 @@ fn a_damaged_encoder_is_a_problem_and_lists_go_on_by_words_until_it_is_set_again
     succeed(encoder_set(&cluster, copy_model(dir.path()).to_str().unwrap()).arg("--wait"));
     assert_eq!(status(&client)["encoder"]["hash"], original["hash"]);
     eventually("the problem has ended", || !has_encoder_problem(&client));
-    // Twelve items give too few axes to place one that has none of their subjects.
-    must(client.delete("/v1/items/new"));
     eventually("wishes find their subjects again", || finds_by_meaning(&client));
     assert_eq!(total_encoded_count(&cluster), 1.0);
 
@@ -257,5 +255,5 @@ fn check_removal(cluster: &TestCluster) {
     run(cluster, "train --wait --force");
     eventually("both item shards have written", || item_log_indexes().iter().all(|line| !before.contains(line)));
     succeed(encoder_set(cluster, MODEL).arg("--wait").env("HF_HUB_OFFLINE", "1"));
-    assert_eq!(total_encoded_count(cluster), 13.0);
+    assert_eq!(total_encoded_count(cluster), 14.0);
 }

@@ -26,6 +26,9 @@ const MIN_VARIANCE_RATIO: f32 = 1e-4;
 /// The largest norm of an embedding among an item's terms, about that of one rare word. On citeulike, twice this value
 /// outweighs the tags. The vocabulary lowers it for a catalog with little text.
 const TERMS_NORM: f32 = 20.0;
+/// The axes hold about this share of the squared length of a usual text. A text of which they hold less has another
+/// subject than the catalog, and its terms shrink in proportion, or their noise would resemble some item by chance.
+const USUAL_EXPLAINED_SHARE: f32 = 0.5;
 
 /// The direction of an item's vector attributes, with eight bits per component. It is empty if the item has none.
 pub type QuantizedEmbedding = Vec<i8>;
@@ -154,8 +157,14 @@ impl PcaProjection {
             return TermFrequencies::new();
         }
         let centered = self.centered(embedding);
+        let projected = matrix_vector_product(&self.axes, &centered);
+        let mut norm = TERMS_NORM;
+        if self.text_width > 0 {
+            let explained_share = dot(&projected, &projected) * inverse_norm(&centered) * inverse_norm(&centered);
+            norm *= (explained_share / USUAL_EXPLAINED_SHARE).min(1.0);
+        }
         // An axis's index serves as its term hash. A word is very unlikely to hash to so small a number.
-        (0..).zip(with_norm(matrix_vector_product(&self.axes, &centered), TERMS_NORM)).collect()
+        (0..).zip(with_norm(projected, norm)).collect()
     }
 
     /// Returns the number of axes. Their terms have the hashes below it.
@@ -254,6 +263,14 @@ mod tests {
         assert!(cosine(&text_alone, &projection.terms(&join(&first, &[]))).abs() < 0.01);
         assert!(cosine(&text_alone, &projection.terms(&join(&second, &first))) > 0.7);
         assert!(join(&[], &[]).is_empty());
+    }
+
+    #[test]
+    fn a_text_that_the_axes_hardly_explain_gets_small_terms() {
+        let sample = [vec![127, 0, 0], vec![-127, 0, 0]];
+        let projection = PcaProjection::fit(sample.iter(), 3);
+        let [usual, foreign] = [[120, 40, 0], [20, 0, 127]].map(|text| projection.terms(&text)[0].1.abs());
+        assert!(usual > 0.99 * TERMS_NORM && foreign < 0.1 * TERMS_NORM, "{usual} {foreign}");
     }
 
     #[test]

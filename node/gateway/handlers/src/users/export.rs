@@ -48,8 +48,8 @@ impl<'a> UserHandlers<'a> {
                 None => self.read_first_export_page(&user_id, deadline).await?,
                 Some(cursor) => self.read_later_export_page(&user_id, cursors.decode(&cursor)?, deadline).await?,
             };
-            if let Some((_, foreign)) = EventIngester::new(self.gateway).find_foreign_order(&user_id, deadline).await? {
-                let foreign_ids = BTreeSet::from_iter(foreign.iter().map(|event| &event.event_id));
+            if let Some(foreign) = EventIngester::new(self.gateway).find_foreign_order(&user_id, deadline).await? {
+                let foreign_ids = BTreeSet::from_iter(foreign.events.iter().map(|event| &event.event_id));
                 page.events.retain(|event| !foreign_ids.contains(&event.event_id));
             }
             let identity_hash = page.identity_hash;

@@ -34,6 +34,13 @@ pub(super) fn stated_number(event: &Event) -> Option<&str> {
     NamedOrder::from_event(event).filter(|_| is_stated).map(|order| order.name)
 }
 
+/// A guest's order that is stored under the session whose id is its number.
+pub struct ForeignOrder {
+    /// The id that the guest has apart from the session.
+    guest: UserId,
+    pub events: Vec<Event>,
+}
+
 /// The readings of one guest's order, while its owner is being chosen.
 struct GuestOrder {
     indexes: Vec<usize>,
@@ -178,7 +185,7 @@ impl<'a> EventIngester<'a> {
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<MergeCounts>> {
         Box::pin(async move {
-            if let Some((guest, events)) = self.find_foreign_order(visitor, deadline).await? {
+            if let Some(ForeignOrder { guest, events }) = self.find_foreign_order(visitor, deadline).await? {
                 self.give_events_to(&events, &guest, deadline).await?;
             }
             let check = async {
@@ -189,8 +196,8 @@ impl<'a> EventIngester<'a> {
         })
     }
 
-    /// Returns the events of a guest's order that are stored under a session with its number, and the id that the guest
-    /// would have apart from the session. An id that has nothing but that order is taken to mean the guest.
+    /// Returns the guest's order that is stored under a session's id. An id that has nothing but that order is taken to
+    /// mean the guest.
     ///
     /// # Errors
     /// Any error from the shards.
@@ -198,7 +205,7 @@ impl<'a> EventIngester<'a> {
         self,
         user_id: &'a UserId,
         deadline: Deadline,
-    ) -> BoxFuture<'a, Result<Option<(UserId, Vec<Event>)>>> {
+    ) -> BoxFuture<'a, Result<Option<ForeignOrder>>> {
         Box::pin(async move {
             let mut ids = self.gateway.id_translator();
             let plain_id = ids.reveal(IdKind::User, user_id.as_str())?;
@@ -214,7 +221,7 @@ impl<'a> EventIngester<'a> {
                 return Ok(None);
             }
             events.retain(|event| stated_number(event) == Some(&*number));
-            Ok((!events.is_empty()).then_some((guest, events)))
+            Ok((!events.is_empty()).then_some(ForeignOrder { guest, events }))
         })
     }
 

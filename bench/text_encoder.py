@@ -35,6 +35,8 @@ ONNX_BATCH_SIZE = 32
 DAY_SECONDS = 86_400
 LIST_LENGTH = 10
 LOAD_ITEMS = 100_000
+# Five months bring about 400 products. The few dozen of one month would be decided by the ranks of some best sellers.
+NEW_PRODUCTS_START = int(datetime(2011, 7, 1, tzinfo=UTC).timestamp())
 REFERENCE_TEXTS = [
     "I want to become a better manager of people",
     "WHITE HANGING HEART T-LIGHT HOLDER, 2 for £5.90",
@@ -128,12 +130,12 @@ def measure_period(binary: Path, titles: dict[str, str], likes: list[Like], cut:
     """Trains on the likes before `cut`, and returns each user's NDCG without and with the encoder.
 
     A feed is judged by the next two days' first reads of the articles that exist at the cut. New products are those
-    that are first sold in the next 30 days, and only they are ranked.
+    that are first sold after the cut, and only they are ranked.
     """
     first_seconds: dict[str, int] = {}
     for like in sorted(likes, key=lambda like: like.seconds):
         first_seconds.setdefault(like.item, like.seconds)
-    end = cut + (2 if is_feed else 30) * DAY_SECONDS
+    end = cut + 2 * DAY_SECONDS if is_feed else max(like.seconds for like in likes) + 1
     known = [like for like in likes if like.seconds < cut]
     known_pairs = {(like.user, like.item) for like in known}
     known_users = {like.user for like in known}
@@ -167,7 +169,7 @@ def compare_lists(binary: Path, data: Path, is_feed: bool) -> bool:
     titles, likes = read_deskdrop(data) if is_feed else read_online_retail(data)
     last_seconds = max(like.seconds for like in likes)
     # Deskdrop ends on a Sunday, and hardly anybody reads it at weekends.
-    cuts = [last_seconds - days * DAY_SECONDS for days in ([6, 13] if is_feed else [60, 90, 150])]
+    cuts = [last_seconds - days * DAY_SECONDS for days in [6, 13]] if is_feed else [NEW_PRODUCTS_START]
     without, with_encoder = np.hstack([measure_period(binary, titles, likes, cut, is_feed) for cut in cuts])
     gains = with_encoder - without
     margin = 2 * gains.std() / np.sqrt(len(gains))

@@ -337,6 +337,7 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("ModelChunk", "data", All(&[Text(4, 4 * MAX_MODEL_CHUNK_BYTES.div_ceil(3)), Pattern(patterns::BASE64)])),
     ("ImportModelRequest", "chunks", Integer(1, MAX_MODEL_CHUNKS)),
     ("SetEncoderRequest", "chunks", Integer(1, MAX_MODEL_CHUNKS)),
+    ("SetEncoderRequest", "upload", AtLeast(0)),
     ("RankerSamples", "features", Entries(1, MAX_SAMPLE_FEATURES)),
     ("RankerSamples", "rows", All(&[Entries(1, MAX_BATCH_SIZE), Each(&Entries(1, MAX_SAMPLE_FEATURES))])),
     ("RankerSamples", "scores", Entries(1, MAX_BATCH_SIZE)),

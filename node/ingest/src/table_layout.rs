@@ -2,11 +2,14 @@
 //!
 //! A sheet of a workbook is read as delimited text, so this applies to both.
 
-use crate::columns::{EVENT_FIELDS, ITEM_FIELDS, is_synonym};
+use crate::columns::{EVENT_FIELDS, ITEM_FIELDS, normalize_name};
+use crate::names;
 use crate::numbers::{NumberFormat, WrittenNumber, parse_currency};
 use crate::table::is_formula_error;
 use crate::time::is_date;
 use docent_types::limits::MAX_NAME_BYTES;
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 /// The number of rows within which the header is looked for.
 pub(crate) const MAX_HEAD_ROWS: usize = 30;
@@ -29,10 +32,14 @@ fn has_value(row: &[String]) -> bool {
     row.iter().any(|cell| is_number(cell) || is_date(cell))
 }
 
+/// The synonyms of the fields of events and items. Each cell of the first rows is looked up for each possible delimiter.
+static USUAL_NAMES: LazyLock<BTreeSet<&str>> =
+    LazyLock::new(|| EVENT_FIELDS.iter().chain(&ITEM_FIELDS).flat_map(|(_, groups)| names::each(groups)).collect());
+
 /// Returns the number of cells that are usual names of columns. `Customer:` is a label in a title.
 pub(crate) fn usual_name_count(row: &[String]) -> usize {
     let names = row.iter().map(|cell| cell.trim()).filter(|cell| !cell.ends_with(':') && cell.len() <= MAX_NAME_BYTES);
-    names.filter(|name| is_synonym(&EVENT_FIELDS, name) || is_synonym(&ITEM_FIELDS, name)).count()
+    names.filter(|name| USUAL_NAMES.contains(normalize_name(name).as_str())).count()
 }
 
 /// Returns the index of the header among the first `rows` of a file, which include the empty ones.

@@ -17,7 +17,7 @@ const WORD_EMBEDDINGS: &str = "embeddings.word_embeddings.weight";
 const POSITION_EMBEDDINGS: &str = "embeddings.position_embeddings.weight";
 const TYPE_EMBEDDINGS: &str = "embeddings.token_type_embeddings.weight";
 const EMBEDDING_NORM: &str = "embeddings.LayerNorm";
-/// The names of a layer's parts, in the order of the fields of [`Layer`].
+/// The names of a layer's parts, in the order of the fields of [`TransformerLayer`].
 const LINEAR_NAMES: [&str; 6] = [
     "attention.self.query",
     "attention.self.key",
@@ -115,7 +115,7 @@ impl LayerNorm {
     }
 }
 
-struct Layer {
+struct TransformerLayer {
     query: Linear,
     key: Linear,
     value: Linear,
@@ -147,11 +147,11 @@ impl LoadedTensors {
         LayerNorm { scale: self.take(&format!("{name}.weight")), bias: self.take(&format!("{name}.bias")), epsilon }
     }
 
-    fn take_layer(&mut self, layer: usize, epsilon: f32) -> Layer {
+    fn take_layer(&mut self, layer: usize, epsilon: f32) -> TransformerLayer {
         let [query, key, value, attention_output, intermediate, output] =
             LINEAR_NAMES.map(|name| self.take_linear(&layer_part(layer, name)));
         let [attention_norm, output_norm] = NORM_NAMES.map(|name| self.take_norm(&layer_part(layer, name), epsilon));
-        Layer { query, key, value, attention_output, intermediate, output, attention_norm, output_norm }
+        TransformerLayer { query, key, value, attention_output, intermediate, output, attention_norm, output_norm }
     }
 }
 
@@ -163,7 +163,7 @@ pub(crate) struct Bert {
     position_embeddings: Vec<f32>,
     type_embeddings: Vec<f32>,
     embedding_norm: LayerNorm,
-    layers: Vec<Layer>,
+    layers: Vec<TransformerLayer>,
 }
 
 impl Bert {
@@ -247,7 +247,7 @@ impl Bert {
     }
 
     /// Computes scaled dot-product attention within each text, and returns the heads' results side by side.
-    fn attend(&self, gemm: &GemmExecutor, layer: &Layer, state: &[f32], texts: &[&[u32]]) -> Vec<f32> {
+    fn attend(&self, gemm: &GemmExecutor, layer: &TransformerLayer, state: &[f32], texts: &[&[u32]]) -> Vec<f32> {
         let queries = layer.query.apply(gemm, state);
         let keys = layer.key.apply(gemm, state);
         let values = layer.value.apply(gemm, state);

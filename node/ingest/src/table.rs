@@ -43,15 +43,17 @@ pub(crate) struct RowChange {
     pub(crate) former_cells: Option<Vec<String>>,
 }
 
-/// The size of a sample. It must fit into the first chunk of an upload, so that the command takes the same one.
+/// How much of a file's start is read to decide what its columns mean. The rows must fit into the first chunk of an
+/// upload, so that the console and the command line decide alike.
 #[derive(Clone, Copy)]
 pub(crate) struct SampleLimits {
     pub(crate) max_rows: usize,
     max_bytes: usize,
 }
 
-/// The sample that chooses the columns, and the one for what needs more rows, such as the format of a column.
+/// The rows from which columns are assigned to fields.
 pub(crate) const SHORT_SAMPLE: SampleLimits = SampleLimits { max_rows: 200, max_bytes: 1 << 20 };
+/// The rows for decisions that need more evidence, such as the separators of a column's numbers.
 pub(crate) const LONG_SAMPLE: SampleLimits = SampleLimits { max_rows: 10_000, max_bytes: 4 << 20 };
 
 /// The first rows of a file, with their lines.

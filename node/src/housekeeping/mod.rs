@@ -10,7 +10,7 @@
 //! | `event_expiry` | deletes events at the end of their retention period |
 //! | `event_folding` | moves single events, and those of older formats, into blocks |
 //! | `browser_quota` | deletes a page's oldest events before they exceed their user's quota |
-//! | `text_encoding` | gives items the embeddings of their texts, and removes those that are no longer in use |
+//! | `text_encoding` | gives items the embeddings of their texts, and removes those of unused encoders |
 //! | `encoder_service` | checks a text encoder, and reports how far it has got |
 //! | `user_vector_cleanup` | removes the users' vectors that no version can use |
 //! | `merge_recovery` | finishes interrupted merges and erasures |

@@ -51,7 +51,7 @@ pub(crate) struct EncoderDependencies {
 pub(crate) struct LocalEncoders {
     dependencies: EncoderDependencies,
     /// By the hash of the package.
-    entries: Mutex<BTreeMap<[u8; 32], EncoderEntry>>,
+    entries: Mutex<BTreeMap<[u8; 32], EncoderLoadState>>,
     /// Held while a model is loaded, so that two loads cannot both count on the same free memory.
     load_lock: tokio::sync::Mutex<()>,
     /// Bounds the requests that are encoded at a time. The others wait where their deadline can end the wait.
@@ -59,7 +59,7 @@ pub(crate) struct LocalEncoders {
 }
 
 #[derive(Clone)]
-struct EncoderEntry {
+struct EncoderLoadState {
     model: Option<Arc<dyn SentenceEncoder>>,
     /// Why the last attempt to verify the files and load the model has failed.
     problem: Option<String>,
@@ -68,9 +68,9 @@ struct EncoderEntry {
     kept_until: Option<Deadline>,
 }
 
-impl EncoderEntry {
-    fn working(model: Arc<dyn SentenceEncoder>) -> EncoderEntry {
-        EncoderEntry {
+impl EncoderLoadState {
+    fn working(model: Arc<dyn SentenceEncoder>) -> EncoderLoadState {
+        EncoderLoadState {
             model: Some(model),
             problem: None,
             next_attempt: Deadline::after(VERIFY_INTERVAL),
@@ -95,7 +95,7 @@ impl LocalEncoders {
     /// `Unavailable`, with the reason why it could not be loaded.
     pub(crate) fn model(&self, encoder: &TextEncoder) -> Result<Option<Arc<dyn SentenceEncoder>>> {
         match self.entries.lock().get(&encoder.package.hash) {
-            Some(EncoderEntry { model: None, problem: Some(problem), .. }) => {
+            Some(EncoderLoadState { model: None, problem: Some(problem), .. }) => {
                 let node = self.dependencies.node;
                 let message = format!("node {node} cannot load text encoder {}: {problem}", encoder.id());
                 Err(Error::new(ErrorKind::Unavailable, message))
@@ -136,8 +136,10 @@ impl LocalEncoders {
         let _guard = self.load_lock.lock().await;
         let model = self.verify_and_load(package).await?;
         let dim = model.dim();
-        let entry =
-            EncoderEntry { kept_until: Some(Deadline::after(CHECKED_RETENTION)), ..EncoderEntry::working(model) };
+        let entry = EncoderLoadState {
+            kept_until: Some(Deadline::after(CHECKED_RETENTION)),
+            ..EncoderLoadState::working(model)
+        };
         self.entries.lock().insert(package.hash, entry);
         Ok(dim)
     }
@@ -173,12 +175,12 @@ impl LocalEncoders {
         }
         let _guard = self.load_lock.lock().await;
         let entry = match self.verify_and_load(package).await {
-            Ok(model) => EncoderEntry::working(model),
+            Ok(model) => EncoderLoadState::working(model),
             Err(Error { mut message, .. }) => {
                 message.truncate(message.floor_char_boundary(MAX_TEXT_BYTES / 2));
                 tracing::warn!(error = message, "a text encoder does not work");
                 let model = self.loaded_model(package);
-                EncoderEntry {
+                EncoderLoadState {
                     model,
                     problem: Some(message),
                     next_attempt: Deadline::after(RETRY_PAUSE),

@@ -13,7 +13,7 @@ use docent_proto::v1;
 use docent_types::model_import::{MAX_SOURCE_BYTES, ModelImportKind};
 use docent_types::text_encoder::MAX_ENCODER_BYTES;
 use docent_types::text_encoder::runtime::{CONFIG_FILES, ConfigFiles, EncoderRuntime, TOKENIZER_FILE, WEIGHTS_FILE};
-use hub::HubModel;
+use hub::HuggingFaceModel;
 use std::fs::File;
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
@@ -75,14 +75,14 @@ async fn fetch_status(cluster: &ClusterClient) -> Result<v1::EncoderStatus> {
 /// Where a model's files come from.
 enum ModelSource {
     Folder(PathBuf),
-    Hub(Box<HubModel>),
+    Hub(Box<HuggingFaceModel>),
 }
 
 impl ModelSource {
     fn open(args: &SetEncoderArgs) -> Result<ModelSource> {
         let folder = Path::new(&args.model);
         if !folder.is_dir() {
-            return Ok(ModelSource::Hub(Box::new(HubModel::new(&args.model, args.revision.as_deref())?)));
+            return Ok(ModelSource::Hub(Box::new(HuggingFaceModel::new(&args.model, args.revision.as_deref())?)));
         }
         if args.revision.is_some() {
             return Err(CliError::usage(format!("{} is a folder, which takes no --revision", args.model)));

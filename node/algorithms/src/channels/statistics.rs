@@ -70,7 +70,7 @@ impl CatalogStatistics {
         [text_terms(text, analysis), labels].map(|terms| self.vocabulary.vector(&terms))
     }
 
-    /// Returns the TF-IDF vector of an item that has nothing but this embedding.
+    /// Projects the embedding of a request's text onto the model's axes, as terms that compare with those of items.
     pub(crate) fn embedding_vector(&self, embedding: &TextEmbedding) -> SparseVector {
         let embeddings = std::slice::from_ref(embedding);
         let embedding = with_text_embedding(Vec::new(), &self.attribute_types, self.text_encoder, embeddings);

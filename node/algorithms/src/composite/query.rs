@@ -43,7 +43,8 @@ const MAX_LOCATIONS: usize = 16;
 const MAX_VISIT_ITEMS: usize = 32;
 /// The weight of the categories and tags that a request's text could name, if its words have 1.
 const NAMED_LABELS_WEIGHT: f32 = 0.5;
-/// The weight of the embedding of a request's text, on the same scale.
+/// The weight of the embedding of a request's text, if its words have 1. It is a judgement: events do not record texts,
+/// so no job can fit it.
 const TEXT_EMBEDDING_WEIGHT: f32 = 2.0;
 
 /// What an item shard returns about an item in a user's history.

@@ -67,7 +67,7 @@ trait RecordReader: Send {
     fn read_scalars(&mut self, batch_rows: usize, values: &mut VecDeque<Value>) -> Result<(), ParquetError>;
 }
 
-struct TypedReader<T: DataType, F> {
+struct TypedColumnReader<T: DataType, F> {
     reader: ColumnReaderImpl<T>,
     buffer: Vec<T::T>,
     /// The definition levels of a batch of scalars, and the indexes of its rows and values that have not been read.
@@ -81,10 +81,10 @@ fn typed_reader<T: DataType>(
     reader: ColumnReaderImpl<T>,
     convert: impl Fn(&T::T) -> Value + Send + 'static,
 ) -> Box<dyn RecordReader> {
-    Box::new(TypedReader { reader, buffer: Vec::new(), levels: Vec::new(), rows: 0..0, next_value: 0, convert })
+    Box::new(TypedColumnReader { reader, buffer: Vec::new(), levels: Vec::new(), rows: 0..0, next_value: 0, convert })
 }
 
-impl<T: DataType, F: Fn(&T::T) -> Value + Send> RecordReader for TypedReader<T, F> {
+impl<T: DataType, F: Fn(&T::T) -> Value + Send> RecordReader for TypedColumnReader<T, F> {
     fn read(&mut self, record: &mut ColumnRecord, budget: &mut RowBudget) -> Result<bool, ParquetError> {
         let definitions = Some(&mut record.definition_levels);
         let repetitions = Some(&mut record.repetition_levels);

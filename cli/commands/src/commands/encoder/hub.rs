@@ -27,7 +27,7 @@ const COMMIT_LENGTH: usize = 40;
 const SHA256_LENGTH: usize = 64;
 
 /// A model on the Hub.
-pub(super) struct HubModel {
+pub(super) struct HuggingFaceModel {
     name: String,
     /// The branch, tag or commit that was asked for.
     revision: String,
@@ -38,9 +38,9 @@ pub(super) struct HubModel {
     connection: Option<HubConnection>,
 }
 
-impl HubModel {
+impl HuggingFaceModel {
     /// Reads the `HF_*` variables.
-    pub(super) fn new(name: &str, revision: Option<&str>) -> Result<HubModel> {
+    pub(super) fn new(name: &str, revision: Option<&str>) -> Result<HuggingFaceModel> {
         if name.split('/').count() != 2 || !name.split('/').all(is_safe_name) {
             return Err(CliError::usage(format!(
                 "{name} is neither a folder nor a name on Hugging Face, such as sentence-transformers/all-MiniLM-L6-v2"
@@ -55,7 +55,7 @@ impl HubModel {
             .or_else(|| Some(std::env::home_dir()?.join(".cache/huggingface")));
         let cache = path_variable("HF_HUB_CACHE").or_else(|| Some(home.as_ref()?.join("hub")));
         let cache = cache.ok_or_else(|| CliError::usage("there is no home directory for downloads; set HF_HOME"))?;
-        Ok(HubModel {
+        Ok(HuggingFaceModel {
             name: name.to_owned(),
             revision: revision.to_owned(),
             commit: is_hex(revision, COMMIT_LENGTH).then(|| revision.to_owned()),

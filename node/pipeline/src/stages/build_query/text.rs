@@ -40,7 +40,7 @@ pub(super) async fn model_query(
     Ok(query)
 }
 
-/// Returns the text's embedding by the version's own encoder, or `None` if it has none.
+/// Encodes a request's text with the encoder that the model `version` was trained with. Returns `None` if it had none.
 async fn read_embedding(
     context: &QueryContext<'_, impl PipelineBackend>,
     version: u64,

@@ -1,5 +1,5 @@
 //! Keeps in the cluster metadata what a recovery needs, and rebuilds the coordinators' state from it.
-//! See `docs/design/replication.md#recovering-the-coordinators`.
+//! See `coordinator/METHODS.md#recovering-the-coordinators`.
 
 use super::bookkeeping::CollectionBookkeeping;
 use super::collections::edit_affected_collections;

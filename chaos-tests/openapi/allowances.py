@@ -52,6 +52,7 @@ ALLOWANCES = [
     Allowance(COMPARISON, r"^queries$", r"^the batch has \d+ items"),
     Allowance(COMPARISON, r"^space$", r"low must be below high$"),
     Allowance(COMPARISON, r"^arms\[", r"^two arms are named"),
+    Allowance(COMPARISON, r"^candidates\[", r"^two candidates are named"),
     Allowance(COMPARISON, r"^refund_types\[", r"cannot be both a purchase and a refund$"),
     Allowance(COMPARISON, r"^types\.", r"with MIN below MAX$|outside the scale|must not be greater than likes_from"),
     Allowance(COMPARISON, r"^types\..*\.undoes$", r"^undoes must name positive event types"),

@@ -28,8 +28,8 @@ BODIES = {
     "recommend_batch": {"queries": [QUERY, {}]},
     "start_purge": None,
 }
-# These need a credential of a browser, or a job that keeps its examples.
-SKIPPED_READS = {"get_browser_sdk_settings", "export_examples"}
+# These need a credential of a browser, a job that keeps its examples, or a comparison.
+SKIPPED_READS = {"get_browser_sdk_settings", "export_examples", "list_compared_users"}
 
 
 def collect(client, document):

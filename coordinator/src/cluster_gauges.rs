@@ -109,8 +109,8 @@ fn add_jobs(page: &mut GaugePage, collection: &CollectionState, labels: &[(&str,
         page.set_timestamp("docent_training_oldest_job_timestamp_seconds", labels, oldest.created_ms);
     }
 
-    // A study explores settings, some of which are expected to fail.
-    let mut jobs = collection.jobs.values().filter(|job| !is_study_trial(collection, job));
+    // Studies and comparisons explore settings, some of which are expected to fail.
+    let mut jobs = collection.jobs.values().filter(|job| job.comparison.is_none() && !collection.is_study_trial(job));
     let last_finished = jobs.rfind(|job| matches!(job.state, JobState::Succeeded | JobState::Failed));
     page.set_flag(
         "docent_training_last_job_failed",
@@ -144,11 +144,6 @@ fn add_purges(page: &mut GaugePage, policy: &PlannerPolicy, metadata: &ClusterMe
     if let Some(since_ms) = purges.incomplete_since_ms {
         page.set_timestamp("docent_cluster_purge_incomplete_since_timestamp_seconds", &[], since_ms);
     }
-}
-
-fn is_study_trial(collection: &CollectionState, job: &TrainingJob) -> bool {
-    let mut trials = collection.studies.values().flat_map(|study| &study.trials);
-    trials.any(|trial| trial.job == job.id)
 }
 
 /// Returns true if the job failed, or produced a version that the nodes could not load.

@@ -134,6 +134,10 @@ impl CoordinatorHandler {
                 let now_ms = self.clock.now_ms();
                 self.propose_job_command(CoordinatorCommand::QueueJob { settings, now_ms }, deadline).await
             }
+            CoordinatorRequest::StartComparison { settings, comparison } => {
+                let command = CoordinatorCommand::QueueComparison { settings, comparison, now_ms: self.clock.now_ms() };
+                self.propose_job_command(command, deadline).await
+            }
             CoordinatorRequest::CancelJob(job) => {
                 self.propose_job_command(CoordinatorCommand::CancelJob(job), deadline).await
             }
@@ -544,6 +548,7 @@ impl CoordinatorHandler {
                 truncate_utf8(&mut error, MAX_TEXT_BYTES);
                 CoordinatorCommand::FailJobAttempt { attempt, error, is_retryable }
             }
+            JobUpdate::Compared(progress) => CoordinatorCommand::AdvanceComparison { attempt, progress },
             JobUpdate::Finished(trained) => {
                 CoordinatorCommand::RegisterModel { attempt, trained, now_ms: self.clock.now_ms() }
             }
@@ -866,6 +871,7 @@ request_names! {
     CoordinatorRequest::Heartbeat(_) => "heartbeat",
     CoordinatorRequest::ReportJob(_) => "report_job",
     CoordinatorRequest::StartTraining(_) => "start_training",
+    CoordinatorRequest::StartComparison { .. } => "start_comparison",
     CoordinatorRequest::CancelJob(_) => "cancel_job",
     CoordinatorRequest::Activate(_) | CoordinatorRequest::ActivateIfLive { .. } => "activate",
     CoordinatorRequest::Rollback => "rollback",

@@ -227,16 +227,18 @@ fn plan_job_assignment(
         .collections
         .active()
         .filter_map(|collection| Some((collection, next_job(policy, collection, liveness, now)?)));
-    let (collection, job) = ready.min_by_key(|(collection, _)| {
+    let (collection, job) = ready.min_by_key(|(collection, job)| {
         // A job that cannot read its shards would only keep the others waiting until it fails.
         let lacks_quorum = collection.shards.values().any(|shard| !has_alive_majority(metadata, shard));
         let has_had_turn = collection.id <= state.last_training_turn();
-        (lacks_quorum, has_had_turn, collection.id)
+        // Nodes keep the snapshots of only two jobs, so comparisons must not take turns with each other.
+        let is_resumed = job.comparison.is_some() && job.epoch > 0;
+        (lacks_quorum, job.is_trial(), !is_resumed, has_had_turn, collection.id)
     })?;
     assign_job(metadata, collection, job)
 }
 
-/// Returns a collection's oldest job that is due, unless its shards are waiting to be split.
+/// Returns the first job in a collection's queue that is due, unless its shards are waiting to be split.
 fn next_job<'a>(
     policy: &PlannerPolicy,
     collection: &'a CollectionState,
@@ -246,10 +248,13 @@ fn next_job<'a>(
     if !collection.shard_splits.is_empty() {
         return None;
     }
-    let is_due =
-        |job: &&TrainingJob| job.epoch == 0 || liveness.time_without_progress(job, now) >= policy.job_retry_delay;
+    let is_due = |job: &&TrainingJob| {
+        let is_retry = job.epoch > 0 && (job.comparison.is_none() || job.error.is_some());
+        !is_retry || liveness.time_without_progress(job, now) >= policy.job_retry_delay
+    };
     let waiting = collection.jobs.values().filter(|job| job.state == JobState::Queued);
-    waiting.filter(|job| collection.version_awaited_by(job).is_none()).find(is_due)
+    let ready = waiting.filter(|job| collection.version_awaited_by(job).is_none()).filter(is_due);
+    ready.min_by_key(|job| job.queue_position())
 }
 
 fn assign_job(

@@ -86,6 +86,7 @@ nav:
       - Models:
           - recommending.md
           - exposure.md
+          - evaluation.md
           - own-models.md
   - Operate:
       - Setting up:

@@ -52,6 +52,7 @@ use crate::replicas::service_state::ServiceStates;
 use crate::replicas::user_snapshots::ReplicaSnapshots;
 use crate::settings::{MIN_MEMORY_BUDGET_BYTES, NodeSettings};
 use crate::training::checkpoints::DiskCheckpoints;
+use crate::training::comparison::{ComparisonDependencies, ComparisonService, ComparisonStore};
 use crate::training::cpu_monitor::CpuMonitor;
 use crate::training::input::{DiskPartSink, ModelPartFetcher, NodeInputs};
 use crate::training::item_cache::TrainingItemCache;
@@ -82,6 +83,7 @@ use docent_runtime::{
 use docent_security::data_key::DataKey;
 use docent_security::server_tls::{CertificateFiles, ServerTls};
 use docent_serving::active_users::{ActiveUserEntry, ActiveUsers};
+use docent_serving::algorithm::ServableAlgorithm;
 use docent_serving::cache::CachePool;
 use docent_serving::scan_pool::ScanPool;
 use docent_serving::shard_popularity::ShardPopularity;
@@ -110,6 +112,10 @@ pub fn default_train_settings() -> TrainSettings {
 }
 
 fn trainable_algorithms() -> TrainableAlgorithms {
+    ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
+}
+
+fn servable_algorithms() -> Vec<&'static dyn ServableAlgorithm> {
     ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect()
 }
 
@@ -214,6 +220,7 @@ struct SharedComponents {
     scratch: Arc<DiskScratchSpace>,
     disk_reserve: DiskReserve,
     training_snapshots: Arc<TrainingSnapshots>,
+    comparisons: Arc<ComparisonStore>,
     training_items: Arc<TrainingItemCache>,
     item_records: Arc<CachePool<Option<Arc<ItemState>>>>,
     active_users: Arc<CachePool<ActiveUserEntry>>,
@@ -238,7 +245,7 @@ impl CollectionTaskSpawner {
         let Ok(gateway) = self.gateway.in_collection(collection.id) else { return };
         let shared = &self.shared;
         let stager = ModelStager {
-            algorithms: ALGORITHMS.iter().map(|algorithm| *algorithm as _).collect(),
+            algorithms: servable_algorithms(),
             replicas: shared.replicas.clone(),
             collection: collection.clone(),
             part_store: shared.part_store.clone(),
@@ -520,6 +527,7 @@ impl NodeDependencies {
             scratch: storage.scratch.clone(),
             disk_reserve: storage.reserve.clone(),
             training_snapshots: Arc::default(),
+            comparisons: Arc::default(),
             training_items: Arc::new(TrainingItemCache::new(self.memory_limits.training_items)),
             item_records: CachePool::new(self.memory_limits.item_records),
             active_users: CachePool::new(self.memory_limits.users),
@@ -648,6 +656,15 @@ impl NodeDependencies {
         .map_err(internal_error)
     }
 
+    fn training_memory(&self, shared: &SharedComponents) -> Arc<TrainingMemory> {
+        Arc::new(TrainingMemory {
+            configured_bytes: self.settings.train.memory_bytes_max,
+            node_budget_bytes: self.configured_budget_bytes,
+            replicas: shared.replicas.clone(),
+            threads: self.platform.threads,
+        })
+    }
+
     fn build_training_worker(
         &self,
         shared: &SharedComponents,
@@ -678,12 +695,7 @@ impl NodeDependencies {
             }),
             checkpoints: Arc::new(DiskCheckpoints::open(&self.platform, &self.settings.data_dir.join("checkpoints"))?),
             scratch: shared.scratch.clone(),
-            memory: Arc::new(TrainingMemory {
-                configured_bytes: self.settings.train.memory_bytes_max,
-                node_budget_bytes: self.configured_budget_bytes,
-                replicas: shared.replicas.clone(),
-                threads: self.platform.threads,
-            }),
+            memory: self.training_memory(shared),
             transport: Arc::new(RpcWorkerTransport(shared.peer_client.clone())),
             clock: self.platform.clock.clone(),
         };
@@ -774,8 +786,16 @@ impl NodeDependencies {
             gateway: gateway.clone(),
             clock: self.platform.clock.clone(),
         };
+        let comparison_service = ComparisonService {
+            snapshots: shared.training_snapshots.clone(),
+            store: shared.comparisons.clone(),
+            hasher: shared.hasher,
+            history_max: serving.history_max,
+            threads,
+        };
         vec![
             (ServiceId::Shard, Arc::new(shard_service)),
+            (ServiceId::Comparisons, Arc::new(comparison_service)),
             (ServiceId::Statistics, Arc::new(statistics_service)),
             (ServiceId::Collector, Arc::new(CollectorService(gateway.clone()))),
             (ServiceId::HeldLists, Arc::new(HeldListService(gateway.clone()))),
@@ -941,6 +961,21 @@ impl NodeDependencies {
             worker,
             checkpoint_interval: Duration::from_millis(self.settings.train.checkpoint_interval_ms),
             clock: self.platform.clock.clone(),
+            comparisons: Arc::new(ComparisonDependencies {
+                node: shared.node_id,
+                hasher: shared.hasher,
+                peer_client: shared.peer_client.clone(),
+                part_store: shared.part_store.clone(),
+                clock: self.platform.clock.clone(),
+                store: shared.comparisons.clone(),
+                algorithms: servable_algorithms(),
+                engine: self.settings.serving.engine,
+                index_settings: self.settings.index.clone(),
+                disabled_scoring: self.settings.serving.disabled_scoring.clone(),
+                scratch: shared.scratch.clone(),
+                memory: self.training_memory(shared),
+                threads: self.platform.threads,
+            }),
         };
         supervisor.spawn(
             "training",
@@ -992,6 +1027,7 @@ impl NodeDependencies {
             store: store.clone(),
             part_store: shared.part_store.clone(),
             training_snapshots: shared.training_snapshots.clone(),
+            comparisons: shared.comparisons.clone(),
             worker,
             threads: self.platform.threads,
             readiness: readiness.clone(),

@@ -309,6 +309,14 @@ pub fn get_data_quality(&mut self, request: impl IntoRequest<crate::v1::GetDataQ
 pub fn get_results(&mut self, request: impl IntoRequest<crate::v1::GetResultsRequest>) -> GrpcCall<crate::v1::ResultsReport> {
     self.unary("/docent.v1.Docent/GetResults", request.into_request())
 }
+#[doc = " Queues a job that compares candidates on the same held-out events. GetJob returns its report.\n"]
+pub fn start_comparison(&mut self, request: impl IntoRequest<crate::v1::StartComparisonRequest>) -> GrpcCall<crate::v1::Job> {
+    self.unary("/docent.v1.Docent/StartComparison", request.into_request())
+}
+#[doc = " Returns a page of the lists that a comparison's candidates gave single users, the most changed first.\n"]
+pub fn list_compared_users(&mut self, request: impl IntoRequest<crate::v1::ListComparedUsersRequest>) -> GrpcCall<crate::v1::ListComparedUsersResponse> {
+    self.unary("/docent.v1.Docent/ListComparedUsers", request.into_request())
+}
 #[doc = " Starts a hyperparameter search. Its trials are training jobs that run one after another.\n"]
 pub fn start_study(&mut self, request: impl IntoRequest<crate::v1::StartStudyRequest>) -> GrpcCall<crate::v1::Study> {
     self.unary("/docent.v1.Docent/StartStudy", request.into_request())

@@ -2847,6 +2847,152 @@ pub struct Job {
     pub imported_vectors: ::core::option::Option<ModelImport>,
     #[prost(message, optional, tag = "15")]
     pub imported_ranker: ::core::option::Option<ModelImport>,
+    /// Set if the job compares candidates, and so produces no version.
+    #[prost(message, optional, tag = "16")]
+    pub comparison: ::core::option::Option<Comparison>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StartComparisonRequest {
+    /// Two to eight candidates. The first is the baseline.
+    #[prost(message, repeated, tag = "1")]
+    pub candidates: ::prost::alloc::vec::Vec<ComparisonCandidate>,
+    /// The time from which events are held out. Default: about the last tenth of the events or, with a stored version,
+    /// all that are newer than its training.
+    #[prost(int64, optional, tag = "2")]
+    pub cut_ms: ::core::option::Option<i64>,
+    /// The number of users beyond which a sample is compared. Default: 10,000.
+    #[prost(uint32, optional, tag = "3")]
+    pub users_max: ::core::option::Option<u32>,
+}
+/// A stored version, or a model that is trained for one comparison; see docs/evaluation.md.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ComparisonCandidate {
+    /// Default: `A`, `B` and so on.
+    #[prost(string, optional, tag = "1")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
+    /// Excludes all fields but `name`.
+    #[prost(uint64, optional, tag = "2")]
+    pub version: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<TrainSettings>,
+    /// Weights of event types that replace the schema's. 0 leaves a type out.
+    #[prost(btree_map = "string, float", tag = "4")]
+    pub weights: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        f32,
+    >,
+    /// Types of attributes that replace the schema's.
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub item_attributes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub user_attributes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Comparison {
+    #[prost(message, repeated, tag = "1")]
+    pub candidates: ::prost::alloc::vec::Vec<ComparisonCandidate>,
+    /// The index of the candidate that the job's current or next attempt judges.
+    #[prost(uint32, tag = "2")]
+    pub current: u32,
+    /// Set once the job has succeeded.
+    #[prost(message, optional, tag = "3")]
+    pub report: ::core::option::Option<ComparisonReport>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ComparisonReport {
+    #[prost(string, tag = "1")]
+    pub summary: ::prost::alloc::string::String,
+    /// The candidate that is better than every other one.
+    #[prost(string, optional, tag = "2")]
+    pub winner: ::core::option::Option<::prost::alloc::string::String>,
+    /// How each candidate after the first compares with the first: `better`, `worse`, `mixed` or `undecided`.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub verdicts: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Absent for data without times.
+    #[prost(int64, optional, tag = "4")]
+    pub cut_ms: ::core::option::Option<i64>,
+    #[prost(message, repeated, tag = "5")]
+    pub figures: ::prost::alloc::vec::Vec<ComparisonFigure>,
+    #[prost(string, repeated, tag = "6")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ComparisonFigure {
+    /// One of `recommendations`, `within_visit`, `similar` and `bought_together`.
+    #[prost(string, tag = "1")]
+    pub list: ::prost::alloc::string::String,
+    /// `discoveries` or `repeats`.
+    #[prost(string, tag = "2")]
+    pub likes: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub candidate: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub users: u64,
+    /// The users' mean NDCG@20.
+    #[prost(double, tag = "5")]
+    pub ndcg: f64,
+    /// `ndcg` minus that of the first candidate.
+    #[prost(double, optional, tag = "6")]
+    pub difference: ::core::option::Option<f64>,
+    /// Half the width of the paired interval of `difference`, if there are at least 30 users.
+    #[prost(double, optional, tag = "7")]
+    pub margin: ::core::option::Option<f64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListComparedUsersRequest {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    /// 1 to 1000, or 0 for 100.
+    #[prost(uint32, tag = "2")]
+    pub limit: u32,
+    /// The `next_cursor` of the previous page.
+    #[prost(string, tag = "3")]
+    pub cursor: ::prost::alloc::string::String,
+    /// If true, the page has pseudonyms instead of user ids.
+    #[prost(bool, tag = "4")]
+    pub pseudonymous: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListComparedUsersResponse {
+    /// A page may have no users although more follow.
+    #[prost(message, repeated, tag = "1")]
+    pub users: ::prost::alloc::vec::Vec<ComparedUser>,
+    /// The number of this page's users who were left out, because they have opted out or were erased or merged.
+    #[prost(uint32, tag = "2")]
+    pub omitted_users: u32,
+    /// Empty on the last page.
+    #[prost(string, tag = "3")]
+    pub next_cursor: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ComparedUser {
+    #[prost(string, tag = "1")]
+    pub user_id: ::prost::alloc::string::String,
+    /// The share of the items that differ between the first candidate's list and the most different other one.
+    #[prost(double, tag = "2")]
+    pub change: f64,
+    /// The held-out items that were new to the user.
+    #[prost(string, repeated, tag = "3")]
+    pub liked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// One for each candidate.
+    #[prost(message, repeated, tag = "4")]
+    pub lists: ::prost::alloc::vec::Vec<CandidateList>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CandidateList {
+    #[prost(string, repeated, tag = "1")]
+    pub item_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(double, tag = "2")]
+    pub ndcg: f64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProgressSample {

@@ -79,6 +79,8 @@ async fn prepare_order_import(&self, request: crate::v1::PrepareOrderImportReque
 async fn list_imports(&self, request: crate::v1::ListImportsRequest) -> GrpcResult<crate::v1::ListImportsResponse>;
 async fn get_data_quality(&self, request: crate::v1::GetDataQualityRequest) -> GrpcResult<crate::v1::DataQualityReport>;
 async fn get_results(&self, request: crate::v1::GetResultsRequest) -> GrpcResult<crate::v1::ResultsReport>;
+async fn start_comparison(&self, request: crate::v1::StartComparisonRequest) -> GrpcResult<crate::v1::Job>;
+async fn list_compared_users(&self, request: crate::v1::ListComparedUsersRequest) -> GrpcResult<crate::v1::ListComparedUsersResponse>;
 async fn start_study(&self, request: crate::v1::StartStudyRequest) -> GrpcResult<crate::v1::Study>;
 async fn list_studies(&self, request: crate::v1::ListStudiesRequest) -> GrpcResult<crate::v1::ListStudiesResponse>;
 async fn remove_study(&self, request: crate::v1::RemoveStudyRequest) -> GrpcResult<crate::v1::RemoveStudyResponse>;
@@ -205,6 +207,8 @@ Some(match path {
 "/docent.v1.Docent/ListImports" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_imports(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetDataQuality" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_data_quality(decode_request(bytes)?)))),
 "/docent.v1.Docent/GetResults" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.get_results(decode_request(bytes)?)))),
+"/docent.v1.Docent/StartComparison" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.start_comparison(decode_request(bytes)?)))),
+"/docent.v1.Docent/ListComparedUsers" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_compared_users(decode_request(bytes)?)))),
 "/docent.v1.Docent/StartStudy" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.start_study(decode_request(bytes)?)))),
 "/docent.v1.Docent/ListStudies" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.list_studies(decode_request(bytes)?)))),
 "/docent.v1.Docent/RemoveStudy" => GrpcMethod::Unary(|service, bytes| Ok(encode_response(service.remove_study(decode_request(bytes)?)))),

@@ -16,10 +16,12 @@
 //! | [`import`] | import records and updates |
 //! | [`schema`] | the schema |
 //! | [`study`] | hyperparameter studies |
+//! | `comparison` | offline comparisons |
 //! | [`recommendation_store`] | stored recommendations |
 //! | [`error`] | errors, as details and as gRPC statuses |
 
 mod collection;
+mod comparison;
 pub mod error;
 pub mod event;
 pub mod import;

@@ -23,6 +23,7 @@ mod cluster_kills;
 mod collections;
 mod collector;
 mod collector_sdks;
+mod comparisons;
 mod concurrent_updates;
 mod console_api;
 mod containers;

@@ -167,6 +167,8 @@ const MATRIX: &str = "
     GET /v1/schedules                              | train operate personal-data
     PUT /v1/schedules/{name}                       | train operate
     DELETE /v1/schedules/{name}                    | train
+    POST /v1/comparisons                           | train
+    GET /v1/jobs/{job}/compared-users              | train operate personal-data
     GET /v1/studies                                | train operate personal-data
     PUT /v1/studies/{name}                         | train
     DELETE /v1/studies/{name}                      | train
@@ -183,6 +185,8 @@ const MATRIX: &str = "
     GetJob                                         | train operate
     StartTraining                                  | train
     ExportExamples                                 | train operate personal-data
+    StartComparison                                | train
+    ListComparedUsers                              | train operate personal-data
     CancelJob                                      | train
     ListSchedules                                  | train operate personal-data
     SetSchedule                                    | train operate

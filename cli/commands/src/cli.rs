@@ -122,7 +122,7 @@ enum CliCommand {
     Scenario(scenario::ScenarioCommand),
     /// Train a model and make it live
     Train(train::TrainArgs),
-    /// Evaluate a model version, or trial settings, on held-out data
+    /// Evaluate a model version or trial settings on held-out data, or compare candidates
     Evaluate(evaluate::EvaluateArgs),
     /// List training jobs, or show one
     Jobs {

@@ -36,6 +36,12 @@ pub(crate) fn describe_full_run(job: &v1::Job) -> String {
     format!("job {} is a full run: {}", job.id, job.full_run_reason)
 }
 
+/// Names the candidate that a comparison is at, such as "candidate B, 2 of 3".
+pub(crate) fn describe_candidate(comparison: &v1::Comparison) -> String {
+    let name = comparison.candidates.get(comparison.current as usize).map_or("", v1::ComparisonCandidate::name);
+    format!("candidate {name}, {} of {}", comparison.current + 1, comparison.candidates.len())
+}
+
 /// Prints a line whenever a job starts a new step. In between, a terminal shows a status line, and a log gets a line
 /// every few seconds if the percentage has changed.
 pub(crate) struct JobProgressPrinter {
@@ -46,6 +52,8 @@ pub(crate) struct JobProgressPrinter {
     /// The waiting reasons that were printed, without their digits, so that a changing number adds no line.
     waiting_reasons: BTreeSet<String>,
     has_printed_full_run_reason: bool,
+    /// The index of the comparison's candidate whose steps are being printed.
+    candidate: Option<u32>,
 }
 
 impl JobProgressPrinter {
@@ -56,6 +64,7 @@ impl JobProgressPrinter {
             printed_steps: BTreeSet::new(),
             waiting_reasons: BTreeSet::new(),
             has_printed_full_run_reason: false,
+            candidate: None,
         }
     }
 
@@ -75,6 +84,15 @@ impl JobProgressPrinter {
             self.has_printed_full_run_reason = true;
         }
 
+        // Each candidate has an attempt of its own, which is no restart.
+        if let Some(comparison) = &job.comparison
+            && self.candidate != Some(comparison.current)
+        {
+            self.reporter.print_note(format!("   {}", describe_candidate(comparison)));
+            self.candidate = Some(comparison.current);
+            self.attempt = job.attempt + u64::from(job.state == "queued");
+            self.printed_steps.clear();
+        }
         if job.attempt > self.attempt {
             self.reporter.print_note(format!("   job {} was restarted (attempt {})", job.id, job.attempt));
             self.attempt = job.attempt;

@@ -35,7 +35,7 @@ use docent_types::split::{
 use docent_types::study::SearchRange;
 use docent_types::training::{HoldoutSplit, SettingValue};
 use docent_types::user::User;
-use docent_types::{ErrorKind, Keyspace, ShardId, UserId, experiment, order};
+use docent_types::{ErrorKind, Keyspace, ShardId, UserId, comparison, experiment, order};
 use serde::Deserialize;
 use serde_reflection::{ContainerFormat, Format, Named, Registry, Tracer, TracerConfig, VariantFormat};
 use std::collections::BTreeSet;
@@ -103,7 +103,10 @@ fn layout<T: Deserialize<'static>>() -> BTreeSet<String> {
     inner!(docent_types::anonymity::SimilarityEvidence);
     inner!(docent_types::backup::BackupReport, docent_types::backup::ErasureListEntry);
     inner!(docent_types::backup::schedule::BackupActivityChange, docent_types::backup::serving::ServingRecord);
-    inner!(SettingValue, UserCommand, UserOutcome, ItemCommand, ItemOutcome, CommandOutput);
+    inner!(SettingValue, comparison::ComparedList, comparison::LikeKind, comparison::CandidateVerdict);
+    inner!(comparison::CandidateModel, comparison::ComparisonProgress);
+    inner!(docent_proto::internal::comparison::ComparisonAction);
+    inner!(UserCommand, UserOutcome, ItemCommand, ItemOutcome, CommandOutput);
     inner!(
         coordinator::ReplicaCondition,
         coordinator::JobUpdate,
@@ -284,6 +287,8 @@ fn current_layouts() -> BTreeSet<String> {
         layout::<docent_proto::internal::list_changes::ListChanges>(),
         layout::<docent_proto::internal::text_encoders::EncoderRequest>(),
         layout::<docent_proto::internal::text_encoders::EncodingProgress>(),
+        layout::<docent_proto::internal::comparison::ComparisonRequest>(),
+        layout::<docent_proto::internal::comparison::ComparedUserPage>(),
         // Types that messages carry as opaque bytes.
         layout::<(Vec<f32>, GraphQuery)>(),
         layout::<ItemPayloadKind>(),

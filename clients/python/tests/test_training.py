@@ -15,6 +15,7 @@ from docent_client import (
     AsyncClient,
     Client,
     NotFoundError,
+    TrainingError,
     UnavailableError,
     to_pandas,
 )
@@ -50,6 +51,33 @@ def test_an_evaluation_has_the_figures_of_the_command_line_and_activates_nothing
     assert docent.get_model(evaluation.version).state == "staged"
     assert docent.evaluate(evaluation.version).metrics == evaluation.metrics
     assert docent.preview("listener-0", version=evaluation.version).model_version == evaluation.version
+
+
+def test_a_comparison_has_the_figures_of_the_command_line_and_lists_its_users(cluster, docent, evaluation):
+    docent.send_events(
+        {"user_id": f"critic-{number}", "item_id": f"jazz-{(number + day) % 8}", "type": "like", "timestamp": time}
+        for number in range(4)
+        for day, time in enumerate(["2020-01-01", "2020-01-02", "2020-02-01"])
+    )
+    version_count = len(docent.list_models())
+    short = {"name": "short", "algorithm": "graph", "neighbours": 1, "weights": {"like": 2}}
+    comparison = docent.compare({"algorithm": "graph"}, short, cut="2020-01-15")
+
+    shown = json.loads(cluster.run_cli("evaluate", "--job", str(comparison.job_id), "--output=json"))
+    assert comparison.figures == shown["job"]["comparison"]["report"]["figures"]
+    assert comparison.candidates[1]["settings"]["neighbours"] == 1
+    assert comparison.candidates[1]["weights"] == {"like": 2}
+    first, second = comparison.to_pandas().head(2).itertuples()
+    assert (second.candidate, second.users) == ("short", 4)
+    assert second.difference == pytest.approx(second.ndcg - first.ndcg)
+    assert "too few users to tell" in repr(comparison)
+    assert comparison.summary in repr(docent.get_job(comparison.job_id))
+
+    liked = {user["user_id"]: user["liked"] for user in docent.compared_users(comparison.job_id)}
+    assert liked == {f"critic-{number}": [f"jazz-{number + 2}"] for number in range(4)}
+    assert len(docent.list_models()) == version_count
+    with pytest.raises(TrainingError, match="may have been trained on the likes before"):
+        docent.compare(evaluation.version, short, cut="2020-01-15")
 
 
 @pytest.mark.parametrize("arguments", [{"version": 1, "dim": 8}, {"holdout": 0}, {"activate": True}])

@@ -54,6 +54,14 @@ enumerations! {
     ExperimentMetric: experiment::ExperimentMetric;
     /// How a model compares with its baseline. It is `undecided` unless the 95 % interval of the gain excludes zero.
     BaselineVerdict: quality::headline::BaselineVerdict;
+    /// A kind of request on which candidates are compared: a personal list at the cut, one in the middle of a visit,
+    /// the similar items of a visit's first item, or the list for an order's first item.
+    ComparedList: docent_types::comparison::ComparedList;
+    /// Whether a figure counts the items that were new to the user, or those that the user had liked before.
+    LikeKind: docent_types::comparison::LikeKind;
+    /// How a candidate compares with the first. It is `better` if some interval lies above zero and none below, and
+    /// `mixed` if there are both.
+    CandidateVerdict: docent_types::comparison::CandidateVerdict;
     /// Whether rows are of users or of items.
     Keyspace: shard::Keyspace;
     /// Lifecycle stage of a model. Replicas fetch a `validated` model, a `staged` one can be activated, the `live`

@@ -31,12 +31,19 @@ pub(crate) fn add_to(schemas: &mut Value) {
         ("SetScheduleRequest", any_of([has("every"), has("after_events")])),
         ("StartModelUploadRequest", only_vectors_have_dim()),
         ("SearchRangeSpec", interval_or_choice()),
+        ("ComparisonCandidate", version_or_training()),
         ("Schema", all_of([product_attribute_is_not_built_in(), rates_need_a_currency()])),
         ("EventType", all_of([only_positive_types_have_thresholds(), only_negative_types_undo()])),
         ("CollectorMapping", any_of([has("type"), lacks(&["item", "value"])])),
     ] {
         require(&mut schemas[name], condition);
     }
+}
+
+/// Returns the condition that a candidate with a stored version has nothing to train.
+fn version_or_training() -> Value {
+    let fields = ["settings", "weights", "item_attributes", "user_attributes"];
+    any_of([lacks(&["version"]), all_of(fields.map(|field| if_present(field, json!({"maxProperties": 0}))))])
 }
 
 /// Returns a JSON Schema that says which fields each kind of list requires and forbids. The server enforces the same

@@ -1,5 +1,6 @@
 //! Request and response bodies for training jobs.
 
+use crate::comparisons::Comparison;
 use crate::external_schemas;
 use crate::model_uploads::ModelImport;
 use docent_types::metadata::{self, JobState};
@@ -51,6 +52,9 @@ pub struct Job {
     /// Version of the model that the job produced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
+    /// What the job compares, if it produces no version. It then has an attempt for each candidate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Comparison>,
     /// Time at which the job was queued, in milliseconds since 1970.
     pub created_ms: i64,
     /// Revision of the schema with which the job interprets events.
@@ -154,6 +158,7 @@ impl From<metadata::TrainingJob> for Job {
             full_run_reason: job.full_run_reason,
             error: job.error,
             version: job.version,
+            comparison: job.comparison.as_deref().map(Into::into),
             created_ms: job.created_ms,
             schema_revision: job.schema_revision,
             imported_vectors: job.settings.imports.vectors.map(Into::into),

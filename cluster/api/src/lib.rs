@@ -19,6 +19,7 @@
 //! | [`rules`] | business rules and scenarios |
 //! | [`schema`] | event types and attribute types |
 //! | [`jobs`], [`schedules`], [`studies`], [`models`] | training |
+//! | [`comparisons`] | offline comparisons of candidates |
 //! | [`ranker_examples`] | the export of the ranker's training examples |
 //! | [`model_uploads`] | importing item vectors and rankers |
 //! | [`encoder`] | the text encoder |
@@ -53,6 +54,7 @@ mod batch_entries;
 pub mod cluster;
 pub mod collections;
 pub mod collector;
+pub mod comparisons;
 mod conditions;
 pub mod data_quality;
 mod document;

@@ -12,6 +12,7 @@ use crate::uploads::{MAX_CHUNK_BYTES, MAX_DELIMITER_BYTES, MAX_FILE_NAME_BYTES};
 use docent_types::anonymity::MAX_ANONYMITY_THRESHOLD;
 use docent_types::api_key::{ApiKeyKind, BOOTSTRAP_KEY_NAME, MAX_RATE_LIMIT, Role};
 use docent_types::audience::{MAX_AUDIENCE_PAGE_USERS, MAX_AUDIENCE_SCAN_MS, MAX_AUDIENCE_SIZE};
+use docent_types::comparison::{MAX_CANDIDATES, MAX_COMPARED_USERS, MIN_CANDIDATES};
 use docent_types::context::LOCATION_KEY;
 use docent_types::experiment::{MAX_ARM_WEIGHT, MAX_ARMS};
 use docent_types::guest::MAX_GUEST_IDS;
@@ -139,6 +140,8 @@ const ITEMS_WITH_IDS: Limit = All(&[Entries(0, MAX_BATCH_SIZE), Each(&Keywords(|
 const USER_VECTOR: Limit = All(&[Entries(1, MAX_IMPORTED_DIM as usize), Each(&Keywords(imported_value_range))]);
 const EVENT_TYPES: Limit = All(&[Entries(0, MAX_TYPES), Each(&LABEL)]);
 const DECLARATIONS: Limit = All(&[Entries(0, MAX_TYPES), Keys(&LABEL)]);
+/// A candidate's items cannot get the type `user` either.
+const CANDIDATE_ATTRIBUTES: Limit = All(&[DECLARATIONS, Each(&BuiltPattern(patterns::user_attribute_type))]);
 const CURRENCY: Limit = Pattern(patterns::CURRENCY);
 const ORDER_ANSWERS: Limit = All(&[Entries(0, MAX_ORDER_ANSWERS), Keys(&Text(1, MAX_ID_BYTES))]);
 const STATUS_MEANINGS: Limit = Each(&Choice(|| serde_names::for_type::<StatusMeaning>().into()));
@@ -295,6 +298,18 @@ pub(crate) const FIELD_LIMITS: &[(&str, &str, Limit)] = &[
     ("ArmRequest", "schedule", NAME),
     ("SetScheduleRequest", "after_events", AtLeast(1)),
     ("SetScheduleRequest", "every", BuiltPattern(patterns::schedule_interval)),
+    ("StartComparisonRequest", "candidates", Entries(MIN_CANDIDATES, MAX_CANDIDATES)),
+    ("StartComparisonRequest", "cut", TIME_FROM_1970),
+    ("StartComparisonRequest", "users_max", Integer(1, MAX_COMPARED_USERS)),
+    ("ComparisonCandidate", "name", LABEL),
+    ("ComparisonCandidate", "version", AtLeast(0)),
+    (
+        "ComparisonCandidate",
+        "weights",
+        All(&[DECLARATIONS, Each(&All(&[FiniteF32, Keywords(|| json!({"minimum": 0}))]))]),
+    ),
+    ("ComparisonCandidate", "item_attributes", CANDIDATE_ATTRIBUTES),
+    ("ComparisonCandidate", "user_attributes", CANDIDATE_ATTRIBUTES),
     ("StartStudyRequest", "space", Entries(1, MAX_DIMENSIONS)),
     ("StartStudyRequest", "trials", Integer(1, MAX_TRIALS)),
     ("StartStudyRequest", "metric", Choice(|| METRICS.into())),

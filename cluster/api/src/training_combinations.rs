@@ -59,6 +59,13 @@ pub(crate) fn add_to(document: &mut Value, algorithms: &AlgorithmRegistry) {
     });
     require(&mut document["components"]["schemas"]["SetScheduleRequest"]["properties"]["settings"], schedule);
 
+    let candidate = any_variant(document, "candidate", &variants, |variant| {
+        let flags = ["activate", "incremental", "keep_examples"].map(|key| lacks_or_equals(key, false));
+        let imports = lacks(&ModelImportKind::ALL.map(ModelImportKind::setting_key));
+        all_of([variant.job_condition(&shared_ranges), all_of(flags), lacks_or_equals("warm_epochs", 0), imports])
+    });
+    require(&mut document["components"]["schemas"]["ComparisonCandidate"]["properties"]["settings"], candidate);
+
     let study = any_variant(document, "study", &variants, |variant| variant.study_condition(&shared_ranges));
     let space = if_present("space", json!({"properties": searched_ranges}));
     require(&mut document["components"]["schemas"]["StartStudyRequest"], all_of([space, study]));

@@ -54,7 +54,7 @@ impl TrafficClass {
             | ServiceId::ListChanges
             | ServiceId::TextEncoders
             | ServiceId::HeldLists => TrafficClass::Query,
-            ServiceId::Parts | ServiceId::Export | ServiceId::Examples => TrafficClass::Bulk,
+            ServiceId::Parts | ServiceId::Export | ServiceId::Examples | ServiceId::Comparisons => TrafficClass::Bulk,
             ServiceId::Train => TrafficClass::Training,
         }
     }

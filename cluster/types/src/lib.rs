@@ -31,6 +31,7 @@
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`personal_data`] | the attributes and the context that identify people |
 //! | [`query`], [`context`] | recommendation requests and responses |
+//! | [`comparison`] | offline comparisons of candidates, and their reports |
 //! | [`ranker_examples`] | the export of the ranker's training examples |
 //! | [`reason`] | the main reason for an item's place in a list |
 //! | [`list_kind`], [`history_list`], [`value_list`] | the kinds of list that a request can name, and their fields |
@@ -95,6 +96,7 @@ pub mod cluster_time;
 pub mod codec;
 pub mod collection;
 pub mod command;
+pub mod comparison;
 pub mod connector_mark;
 pub mod context;
 pub mod currency;

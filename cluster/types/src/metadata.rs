@@ -19,6 +19,7 @@ use crate::api_key::{ApiKey, ApiKeyId};
 use crate::backup::ClusterBackupState;
 use crate::codec::{FieldSince34, FieldSince36};
 use crate::collection::{CollectionMap, CollectionState};
+use crate::comparison::Comparison;
 use crate::id::{ClusterId, NodeId, ReplicaId};
 use crate::placement::{NodeState, PendingDeletion, ReplicaMove};
 use crate::pseudonym::DataKeyFingerprint;
@@ -274,6 +275,21 @@ pub struct TrainingJob {
     /// Whether the cluster has queued the job because the collection has no schedule.
     #[serde(with = "FieldSince34::<14>")]
     pub is_daily: bool,
+    /// What the job compares, if it produces no version. `settings` are then those of the candidate that it trains.
+    #[serde(with = "FieldSince36::<15>")]
+    pub comparison: Option<Box<Comparison>>,
+}
+
+impl TrainingJob {
+    /// Returns true if the job only measures something, and so gives way to all others.
+    pub fn is_trial(&self) -> bool {
+        self.comparison.is_some() || !(self.settings.activate || self.settings.refit)
+    }
+
+    /// Returns the key by which a collection's queued jobs are started.
+    pub fn queue_position(&self) -> (bool, u64) {
+        (self.is_trial(), self.id)
+    }
 }
 
 /// Progress of a running job.
@@ -438,7 +454,8 @@ impl CollectionState {
         if running.is_none() && cluster.jobs().any(|(_, other)| other.state == JobState::Running) {
             return Some("it is waiting for its turn, because the cluster runs one job at a time".to_owned());
         }
-        let earlier = self.jobs.range(..job.id).filter(|(_, other)| other.state == JobState::Queued).count();
+        let queued = self.jobs.values().filter(|other| other.state == JobState::Queued);
+        let earlier = queued.filter(|other| other.queue_position() < job.queue_position()).count();
         match (running, earlier, &job.error) {
             (Some(running), 0, _) => Some(format!("job {} is running, and one job runs at a time", running.id)),
             (Some(running), _, _) => {

@@ -142,7 +142,8 @@ impl OptOutPeriods {
     }
 }
 
-fn format_time(time_ms: i64) -> String {
+/// Formats Unix milliseconds as RFC 3339 text in UTC.
+pub fn format_time(time_ms: i64) -> String {
     jiff::Timestamp::from_millisecond(time_ms).unwrap_or(jiff::Timestamp::MAX).to_string()
 }
 

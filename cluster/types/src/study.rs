@@ -1,6 +1,8 @@
 //! Hyperparameter searches. A study runs training jobs (trials) one after another and compares them on held-out data.
 
+use crate::collection::CollectionState;
 use crate::error::{Error, Result};
+use crate::metadata::TrainingJob;
 use crate::schedule::check_name;
 use crate::training::TrainSettings;
 use rand_xoshiro::{
@@ -243,6 +245,14 @@ impl StudyState {
             values.push(dimension.value_at_fraction(fraction));
         }
         values
+    }
+}
+
+impl CollectionState {
+    /// Returns true if the job is a trial of one of the studies.
+    pub fn is_study_trial(&self, job: &TrainingJob) -> bool {
+        let mut trials = self.studies.values().flat_map(|study| &study.trials);
+        trials.any(|trial| trial.job == job.id)
     }
 }
 

@@ -1,10 +1,12 @@
 //! Divides a user's events into visits, by the same rule in training and in serving.
 
+use serde::{Deserialize, Serialize};
+
 /// A pause of this many milliseconds ends a visit. Web analytics tools use the same 30 minutes.
 pub const VISIT_TIMEOUT_MS: i64 = 30 * 60_000;
 
 /// When an event happened, and in which session.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventMoment {
     /// Unix milliseconds.
     pub time_ms: i64,

@@ -12,6 +12,7 @@ use docent_types::backup::serving::ServingRecord;
 use docent_types::checkout::SaleReport;
 use docent_types::codec::FieldSince35;
 use docent_types::collection::{CollectionChange, ReachedStorageLimit};
+use docent_types::comparison::{Comparison, ComparisonProgress};
 use docent_types::experiment::ExperimentChange;
 use docent_types::import::ImportEntry;
 use docent_types::metadata::{ClusterConfig, ModelActivation, ProgressSample, ReplicaPlacement, TrainingJob};
@@ -280,6 +281,10 @@ pub enum CoordinatorCommand {
     ReportSales { import: Option<u32>, report: SaleReport },
     /// Makes an upload the collection's text encoder, or removes the current one. Since format 36.
     SetTextEncoder(Option<TextEncoder>),
+    /// Like `QueueJob`, for the job of a comparison. Since format 36.
+    QueueComparison { settings: TrainSettings, comparison: Box<Comparison>, now_ms: i64 },
+    /// Ends an attempt of a comparison, and either queues the job again or completes it. Since format 36.
+    AdvanceComparison { attempt: JobAttempt, progress: ComparisonProgress },
 }
 
 impl CoordinatorCommand {

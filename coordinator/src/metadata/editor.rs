@@ -46,6 +46,10 @@ impl CollectionEditor<'_> {
     pub(super) fn dispatch(&mut self, command: CoordinatorCommand) -> ApplyResult {
         match command {
             CoordinatorCommand::QueueJob { settings, now_ms } => self.queue_job(settings, now_ms),
+            CoordinatorCommand::QueueComparison { settings, comparison, now_ms } => {
+                self.queue_comparison(settings, comparison, now_ms)
+            }
+            CoordinatorCommand::AdvanceComparison { attempt, progress } => self.advance_comparison(attempt, progress),
             CoordinatorCommand::QueueFullRun { now_ms } => self.queue_full_run(now_ms),
             CoordinatorCommand::QueueDailyJob { now_ms } => self.queue_daily_job(now_ms),
             CoordinatorCommand::RecordFirstEvents { now_ms } => Ok(self.record_first_events(now_ms)),

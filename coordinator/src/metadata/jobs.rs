@@ -14,7 +14,7 @@ use docent_types::{Error, ErrorKind, NodeId};
 /// A job fails after this many attempts have reported a failure.
 pub const MAX_FAILED_ATTEMPTS: u32 = 3;
 /// The maximum number of attempts of a job, including those whose driver died. This stops a job that crashes its
-/// drivers.
+/// drivers. A comparison has as many for each candidate.
 pub const MAX_JOB_EPOCHS: u64 = 10;
 /// The number of finished jobs whose records are retained.
 const MAX_FINISHED_JOBS: usize = 100;
@@ -55,6 +55,7 @@ impl CollectionEditor<'_> {
             schema_revision: self.collection.schema.revision,
             low_cpu_shares: Default::default(),
             is_daily: false,
+            comparison: None,
         };
         // The job fails rather than the command, so that a schedule shows the reason and waits for its next turn.
         if let Err(error) = self.collection.resolve_imports(&mut job.settings) {
@@ -92,11 +93,13 @@ impl CollectionEditor<'_> {
         let mut job = self.job(id)?.clone();
         job.progress = None;
         job.low_cpu_shares.clear();
-        if epoch > MAX_JOB_EPOCHS {
+        let max_epochs =
+            MAX_JOB_EPOCHS * job.comparison.as_ref().map_or(1, |compared| compared.candidates.len() as u64);
+        if epoch > max_epochs {
             job.state = JobState::Failed;
             job.driver = None;
             let last_error = job.error.take().unwrap_or_else(|| "the nodes that ran it went down".to_owned());
-            job.error = Some(format!("gave up after {MAX_JOB_EPOCHS} attempts: {last_error}"));
+            job.error = Some(format!("gave up after {max_epochs} attempts: {last_error}"));
         } else {
             job.state = JobState::Running;
             job.epoch = epoch;

@@ -15,6 +15,7 @@
 //! | `placement` | draining and removing nodes, and replica moves |
 //! | `splits` | the lifecycle of a shard split |
 //! | `jobs` | the lifecycle of a training job |
+//! | `comparisons` | the attempts of a job that compares candidates |
 //! | `continuation` | the version from which a job continues, and the full runs in between |
 //! | `purges` | purges, and how far each replica is purged |
 //! | `recovery` | timelines, and rebuilding the state from a node's copy |
@@ -37,6 +38,7 @@ mod arrivals;
 mod bookkeeping;
 mod collections;
 pub mod command;
+mod comparisons;
 mod continuation;
 mod editor;
 mod experiments;

@@ -35,6 +35,7 @@ impl CoordinatorCommand {
     fn needs_size_limit(&self) -> bool {
         match self {
             Self::QueueJob { .. }
+            | Self::QueueComparison { .. }
             | Self::SetSchedule { .. }
             | Self::SetStudy { .. }
             | Self::SetSchema(_)
@@ -74,6 +75,7 @@ impl CoordinatorCommand {
             | Self::SetLowCpuShare { .. }
             | Self::ResolveJobSettings { .. }
             | Self::FailJobAttempt { .. }
+            | Self::AdvanceComparison { .. }
             | Self::CancelJob(_)
             | Self::RegisterModel { .. }
             | Self::MarkStaged { .. }

@@ -746,3 +746,39 @@ fn daily_training_never_undoes_a_rollback() {
     fixture.end_job(3);
     assert_eq!(fixture.daily_job(9 * DAY_MS, 5), None);
 }
+
+#[test]
+fn a_comparison_gives_way_between_its_candidates_and_leaves_no_version() {
+    use docent_types::comparison::{Candidate, CandidateModel, Comparison, ComparisonProgress, ComparisonReport};
+    let mut fixture = PlannerFixture::placed(2);
+    let settings = |seed| TrainSettings { seed, activate: false, ..TrainSettings::default() };
+    let candidates = [1, 2].map(|seed| Candidate {
+        name: seed.to_string(),
+        model: CandidateModel::Trained { settings: Box::new(settings(seed)), schema_changes: Default::default() },
+    });
+    let comparison = Comparison { candidates: candidates.into(), cut_ms: None, users_max: 1, current: 0, report: None };
+    let queue = CoordinatorCommand::QueueComparison { settings: settings(1), comparison: comparison.into(), now_ms: 0 };
+    fixture.log.expect_ok(queue);
+    fixture.run_until_stable(0);
+    let trial = TrainSettings { refit: false, ..settings(3) };
+    fixture.log.expect_ok(CoordinatorCommand::QueueJob { settings: trial, now_ms: 0 });
+    fixture.queue();
+
+    let driver = NodeId(101);
+    let advance = |epoch, progress| CoordinatorCommand::AdvanceComparison {
+        attempt: JobAttempt { job: 1, epoch, driver },
+        progress,
+    };
+    fixture.log.expect_ok(advance(1, ComparisonProgress::Next(1)));
+    assert!(fixture.log.apply(advance(1, ComparisonProgress::Next(0))).is_err(), "that attempt has ended");
+    assert_eq!(fixture.next(0), [CoordinatorCommand::AssignJob { job: 3, epoch: 1, driver }]);
+    fixture.log.expect_ok(CoordinatorCommand::CancelJob(3));
+    assert_eq!(fixture.next(0), [CoordinatorCommand::AssignJob { job: 1, epoch: 2, driver }]);
+    fixture.run_until_stable(0);
+    assert_eq!(fixture.log.collection().jobs[&1].settings.seed, 2);
+
+    let report = ComparisonReport::new(&[Default::default(), Default::default()], None, Vec::new());
+    fixture.log.expect_ok(advance(2, ComparisonProgress::Finished(report)));
+    let collection = fixture.log.collection();
+    assert_eq!((collection.jobs[&1].state, collection.models.len()), (JobState::Succeeded, 0));
+}

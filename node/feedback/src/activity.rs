@@ -86,9 +86,26 @@ impl UserActivity {
         schema: &Schema,
         max_events: usize,
     ) -> Result<ActivityRead> {
+        UserActivity::read_selected(shard, view, user_id, schema, max_events, &|_| true)
+    }
+
+    /// Like [`Self::read`], as if only the events existed for which `is_selected` holds.
+    pub fn read_selected(
+        shard: &UserShard,
+        view: &dyn StateView,
+        user_id: &UserId,
+        schema: &Schema,
+        max_events: usize,
+        is_selected: &dyn Fn(&EventRecord<'_>) -> bool,
+    ) -> Result<ActivityRead> {
         let Some(record) = shard.user_record(view, user_id)? else { return Ok(ActivityRead::UnknownUser) };
         let mut activity = UserActivity { early_refunds: shard.early_refunds(&record), ..UserActivity::default() };
-        if !scan_user_events(shard, view, user_id, schema, max_events, |event| activity.push(shard, schema, event))? {
+        let is_complete = scan_user_events(shard, view, user_id, schema, max_events, |event| {
+            if is_selected(event.record) {
+                activity.push(shard, schema, event);
+            }
+        })?;
+        if !is_complete {
             return Ok(ActivityRead::TooManyEvents);
         }
         activity.sort();

@@ -18,10 +18,11 @@ use docent_types::schema::Schema;
 use docent_types::user::Consent;
 use docent_types::visit::EventMoment;
 use docent_types::{ItemId, UserId};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The aggregate of a user's events on one item.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Interaction {
     pub item_id: ItemId,
     /// The weight of the strongest event; always positive.

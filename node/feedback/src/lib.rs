@@ -25,6 +25,7 @@
 //! | [`results`] | what lists have earned, by day, scenario and item |
 //! | [`experiments`] | the counts of experiments |
 //! | [`training`] | the input of training |
+//! | [`test_requests`] | the requests on which a comparison judges its candidates |
 
 pub mod activity;
 pub mod attribution;
@@ -43,6 +44,7 @@ mod removals;
 pub mod results;
 mod sales;
 mod signals;
+pub mod test_requests;
 pub mod training;
 mod unchosen;
 mod user_events;

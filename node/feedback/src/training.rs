@@ -6,8 +6,10 @@
 
 mod clicked_lists;
 mod event_details;
+mod event_selection;
 
 pub use clicked_lists::training_exposure;
+pub use event_selection::{EventSelection, HoldoutRule, SplitPart};
 
 use crate::attribution::{AttributableEvent, AttributionWindow, attribute};
 use crate::context_features;
@@ -77,18 +79,17 @@ impl ItemNaming<'_> {
     }
 }
 
-/// Visits the users of `slots` who consent to training and have positives, ordered by slot and then by id. Events
-/// after `latest_event_ms` are left out, because a model takes its newest like for the present.
+/// Visits the users of `slots` who consent to training and have positives, ordered by slot and then by id.
 pub fn scan_training_users(
     shard: &UserShard,
     view: &dyn StateView,
     slots: SlotRange,
     schema: &Schema,
-    latest_event_ms: i64,
+    selection: EventSelection,
     mut naming: ItemNaming<'_>,
     visit: &mut dyn FnMut(TrainingUser) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
-    let mut builder = TrainingUserBuilder::new(Slot(slots.first), latest_event_ms);
+    let mut builder = TrainingUserBuilder::new(Slot(slots.first), selection);
     let mut profiles = SlotProfiles::new();
     let mut profiles_slot = Slot(slots.first);
     let mut is_stopped = false;
@@ -135,11 +136,11 @@ pub fn training_user(
     view: &dyn StateView,
     user_id: &UserId,
     schema: &Schema,
-    latest_event_ms: i64,
+    selection: EventSelection,
     mut naming: ItemNaming<'_>,
 ) -> Result<Option<TrainingUser>> {
     let Some(record) = shard.user_record(view, user_id)?.filter(|user| user.consent.train) else { return Ok(None) };
-    let mut builder = TrainingUserBuilder::new(shard.slot(user_id), latest_event_ms);
+    let mut builder = TrainingUserBuilder::new(shard.slot(user_id), selection);
     builder.reset(TrainingProfile::new(shard, &record, schema));
     let event_prefix = shard.key(RecordKind::Event, user_id);
     let slot_prefix = key::prefix(builder.slot, RecordKind::Event);
@@ -172,7 +173,7 @@ impl TrainingProfile {
 /// Collects the likes and dislikes of one user at a time. Its buffers are reused from user to user.
 struct TrainingUserBuilder {
     slot: Slot,
-    latest_event_ms: i64,
+    selection: EventSelection,
     /// The user id as encoded in keys, with its terminator. Empty before the first user.
     user_key: Vec<u8>,
     has_opted_out: bool,
@@ -199,10 +200,10 @@ struct TrainingFields {
 }
 
 impl TrainingUserBuilder {
-    fn new(slot: Slot, latest_event_ms: i64) -> Self {
+    fn new(slot: Slot, selection: EventSelection) -> Self {
         Self {
             slot,
-            latest_event_ms,
+            selection,
             user_key: Vec::new(),
             has_opted_out: false,
             attributes: Vec::new(),
@@ -226,8 +227,13 @@ impl TrainingUserBuilder {
     }
 
     fn add_record(&mut self, record: &EventRecord<'_>, schema: &Schema) -> Result<()> {
+        // Ordinary training must not pay for decoding the id.
+        let mut user_id = String::new();
+        if self.selection.part != SplitPart::All {
+            user_id = key::split_id(&self.user_key)?.0.into_owned();
+        }
         record.for_each_event(|event| {
-            if event.timestamp_ms <= self.latest_event_ms {
+            if self.selection.includes(&user_id, event) {
                 self.add(event, schema);
             }
             Ok(())

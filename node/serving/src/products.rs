@@ -14,5 +14,6 @@ mod shard_products;
 
 pub use directory::{ProductDirectories, ProductDirectory};
 pub(crate) use model::ProductModel;
+pub use model::product_feedback;
 pub(crate) use retriever::{ProductRetriever, VariantSource};
 pub use shard_products::ShardProductAssignments;

@@ -20,6 +20,7 @@ use crate::models::part_store::PartStore;
 use crate::replicas::local_replica::{LocalReplica, LocalReplicas};
 use crate::replicas::membership_reconciler::replica_key;
 use crate::replicas::replica_manager::PURGED_THROUGH_KEY;
+use crate::training::comparison::ComparisonStore;
 use crate::training::snapshot::TrainingSnapshots;
 use docent_gateway::Gateway;
 use docent_gateway::data::purges::PurgeAccess;
@@ -91,6 +92,7 @@ pub(crate) struct Purger {
     pub(crate) part_store: Arc<PartStore>,
     pub(crate) training_snapshots: Arc<TrainingSnapshots>,
     pub(crate) worker: Arc<TrainingWorker>,
+    pub(crate) comparisons: Arc<ComparisonStore>,
     pub(crate) threads: BlockingExecutor,
     pub(crate) readiness: PurgeReadiness,
     /// The longest wait for jobs, backups and exports that began before the purge.
@@ -422,9 +424,10 @@ impl Purger {
         }
     }
 
-    /// Drops the histories that training has cached, and deletes the checkpoints and examples of finished jobs.
+    /// Drops the histories that training has cached, and deletes the checkpoints, examples and lists of finished jobs.
     fn clear_caches(&self) -> Result<()> {
         let metadata = self.cluster_metadata.borrow().clone();
+        self.comparisons.purge(&metadata);
         self.worker.purge(|job| self.training_snapshots.may_be_running(&metadata, job)).map_err(internal_error)
     }
 

@@ -305,6 +305,7 @@ fn is_outcome_unknown(kind: ErrorKind) -> bool {
 fn is_idempotent(request: &CoordinatorRequest) -> bool {
     match request {
         CoordinatorRequest::StartTraining(_)
+        | CoordinatorRequest::StartComparison { .. }
         | CoordinatorRequest::Rollback
         | CoordinatorRequest::ActivateIfLive { .. }
         | CoordinatorRequest::ChangePlacement { change: PlacementChange::Split(_), is_dry_run: false }

@@ -347,7 +347,7 @@ impl EvictionTimer {
 }
 
 /// Returns the recorded holders of a part, followed by every alive node.
-fn possible_holders(cluster_metadata: &ClusterMetadata, part: &ModelPart) -> Vec<NodeId> {
+pub(crate) fn possible_holders(cluster_metadata: &ClusterMetadata, part: &ModelPart) -> Vec<NodeId> {
     let alive_nodes = cluster_metadata.nodes.values().filter(|member| member.is_alive).map(|member| member.id);
     part.holders.iter().copied().chain(alive_nodes).collect()
 }

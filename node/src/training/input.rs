@@ -7,7 +7,8 @@ use super::snapshot::{CopiedItems, PinnedShard, TrainingSnapshots, pinned_shard_
 use crate::models::part_store::PartStore;
 use docent_feedback::activity::{ActivityRead, UserActivity};
 use docent_feedback::training::{
-    ItemNaming, PositivePair, TrainingUser, scan_training_users, training_exposure, training_user,
+    EventSelection, HoldoutRule, ItemNaming, PositivePair, SplitPart, TrainingUser, scan_training_users,
+    training_exposure, training_user,
 };
 use docent_feedback::{EventInterpretation, Interaction, UserHistoryView};
 use docent_placement::SlotHasher;
@@ -25,11 +26,13 @@ use docent_train::{
     TrainError, UserHistory, UserInput,
 };
 use docent_types::clicked_lists::TrainingExposure;
+use docent_types::comparison::EventSplit;
 use docent_types::context::UserSideFeatures;
+use docent_types::event_record::EventRecord;
 use docent_types::item::Item;
 use docent_types::schema::Schema;
 use docent_types::variant_fit::VariantAssociations;
-use docent_types::{CollectionId, ErrorKind, ItemId, Keyspace, NodeId, ShardId, Slot, SlotRange, UserId};
+use docent_types::{CollectionId, ErrorKind, ItemId, Keyspace, NodeId, ShardId, Slot, SlotRange, UserId, codec};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -56,6 +59,8 @@ struct SnapshotInput {
     schema: Arc<Schema>,
     /// See [`TrainingSnapshots::latest_event_ms`].
     latest_event_ms: i64,
+    /// The split whose held-out events are left out too, if the job is a comparison.
+    split: Option<Arc<EventSplit>>,
     products: Arc<TrainingProducts>,
     item_cache: Arc<TrainingItemCache>,
 }
@@ -78,6 +83,7 @@ impl NodeInputs {
             hasher: self.hasher,
             schema,
             latest_event_ms: self.training_snapshots.latest_event_ms(job, job_epoch).map_err(input_error)?,
+            split: self.training_snapshots.split(job, job_epoch).map_err(input_error)?,
             products,
             item_cache,
         }))
@@ -103,6 +109,15 @@ impl SnapshotInput {
     ) -> Result<(&PinnedShard, SlotRange), TrainError> {
         let slots = virtual_worker_slots(virtual_worker);
         Ok((pinned_shard_for(&self.pinned_shards, keyspace, slots).map_err(input_error)?, slots))
+    }
+
+    /// Returns the events of a virtual worker's users that the job is trained on.
+    fn selection(&self, shard: &PinnedShard, virtual_worker: u16) -> Result<EventSelection, TrainError> {
+        let mut selection = EventSelection::until(self.latest_event_ms);
+        if let Some(split) = &self.split {
+            selection.part = SplitPart::Training(holdout_rule(split, shard, virtual_worker).map_err(input_error)?);
+        }
+        Ok(selection)
     }
 
     /// Returns the copy or the pinned shard that has a virtual worker's items.
@@ -143,9 +158,20 @@ impl SnapshotInput {
 
 /// Returns the amount by which the sequence numbers of a shard's events exceed the positions of its training snapshots.
 /// It is zero unless the shard was restored from a backup.
-fn restore_offset(shard: &PinnedShard) -> Result<u64, TrainError> {
-    let lineage = read_lineage(&*shard.view, Keyspace::Users).map_err(input_error)?;
+fn restore_offset(shard: &PinnedShard) -> docent_types::Result<u64> {
+    let lineage = read_lineage(&*shard.view, Keyspace::Users)?;
     Ok(lineage.map_or(0, |lineage| lineage.sequence_base))
+}
+
+/// Applies a comparison's split to a virtual worker, whose users are in `shard`.
+pub(super) fn holdout_rule(
+    split: &EventSplit,
+    shard: &PinnedShard,
+    virtual_worker: u16,
+) -> docent_types::Result<HoldoutRule> {
+    let restore_offset = restore_offset(shard)?;
+    let read_position = split.read_positions.get(usize::from(virtual_worker));
+    Ok(HoldoutRule { cut_ms: split.cut_ms, read_sequence: read_position.map(|position| position + restore_offset) })
 }
 
 fn to_positive(pair: PositivePair, restore_offset: u64) -> Positive {
@@ -158,7 +184,7 @@ fn to_positive(pair: PositivePair, restore_offset: u64) -> Positive {
     }
 }
 
-fn to_user_history(user: TrainingUser, restore_offset: u64) -> UserHistory {
+pub(super) fn to_user_history(user: TrainingUser, restore_offset: u64) -> UserHistory {
     let positives = user.positives.into_iter().map(|pair| to_positive(pair, restore_offset)).collect();
     let has_side_features = user.side_features != UserSideFeatures::default();
     let side_features = has_side_features.then(|| Arc::new(user.side_features));
@@ -175,7 +201,7 @@ fn to_user_history(user: TrainingUser, restore_offset: u64) -> UserHistory {
 impl UserInput for SnapshotInput {
     fn users(&self, virtual_worker: u16, items: &mut ItemInterner) -> Result<Vec<UserHistory>, TrainError> {
         let (shard, slots) = self.shard_for_virtual_worker(Keyspace::Users, virtual_worker)?;
-        let restore_offset = restore_offset(shard)?;
+        let restore_offset = restore_offset(shard).map_err(input_error)?;
         let mut histories = Vec::new();
         let naming = ItemNaming {
             product_id: &|item| self.product_id(item),
@@ -187,7 +213,7 @@ impl UserInput for SnapshotInput {
             &*shard.view,
             slots,
             &self.schema,
-            self.latest_event_ms,
+            self.selection(shard, virtual_worker)?,
             naming,
             &mut |user| {
                 histories.push(to_user_history(user, restore_offset));
@@ -206,8 +232,9 @@ impl UserInput for SnapshotInput {
             item_number: &mut |item| self.item_number(items, item),
         };
         let user_shard = UserShard::new(self.hasher);
-        let user = training_user(&user_shard, &*shard.view, &user_id, &self.schema, self.latest_event_ms, naming);
-        let restore_offset = restore_offset(shard)?;
+        let selection = self.selection(shard, virtual_worker)?;
+        let user = training_user(&user_shard, &*shard.view, &user_id, &self.schema, selection, naming);
+        let restore_offset = restore_offset(shard).map_err(input_error)?;
         Ok(user.map_err(input_error)?.map(|user| to_user_history(user, restore_offset)))
     }
 
@@ -218,7 +245,8 @@ impl UserInput for SnapshotInput {
         let mut exposure =
             training_exposure(&UserShard::new(self.hasher), &*shard.view, &user_id, &self.schema, &training_id)
                 .map_err(input_error)?;
-        exposure.lists.retain(|list| list.time_ms <= self.latest_event_ms);
+        let cut_ms = self.split.as_ref().and_then(|split| split.cut_ms).unwrap_or(i64::MAX);
+        exposure.lists.retain(|list| list.time_ms <= self.latest_event_ms && list.time_ms < cut_ms);
         Ok(exposure)
     }
 
@@ -229,7 +257,17 @@ impl UserInput for SnapshotInput {
         // The time has no effect on likes and dislikes. At this one, no impression is recent enough to be aggregated.
         let interpretation = EventInterpretation { schema: &self.schema, now_ms: i64::MAX, products };
         let user_shard = UserShard::new(self.hasher);
-        let read = UserActivity::read(&user_shard, &*shard.view, &user_id, &self.schema, MAX_EVENTS_FOR_DISLIKES);
+        let selection = EventSelection { latest_event_ms: i64::MAX, ..self.selection(shard, virtual_worker)? };
+        let is_selected = &|event: &EventRecord<'_>| selection.includes(id, event);
+        let view = &*shard.view;
+        let read = UserActivity::read_selected(
+            &user_shard,
+            view,
+            &user_id,
+            &self.schema,
+            MAX_EVENTS_FOR_DISLIKES,
+            is_selected,
+        );
         let ActivityRead::Complete(activity) = read.map_err(input_error)? else { return Ok(Vec::new()) };
         let history = UserHistoryView::from_activity(&activity, interpretation).map_err(input_error)?;
 
@@ -253,7 +291,12 @@ impl UserInput for SnapshotInput {
     }
 
     fn schema_revision(&self) -> u64 {
-        self.schema.revision.wrapping_add(self.products.digest()).wrapping_add_signed(self.latest_event_ms)
+        let revision =
+            self.schema.revision.wrapping_add(self.products.digest()).wrapping_add_signed(self.latest_event_ms);
+        let Some(split) = &self.split else { return revision };
+        // A candidate's schema has the revision of the collection's.
+        let hash = blake3::hash(&codec::encode(&(revision, split, &self.schema)));
+        hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
     }
 
     fn accepted_events(&self, virtual_worker: u16) -> Result<u64, TrainError> {

@@ -1,17 +1,17 @@
 //! Runs the training jobs for which the cluster metadata names this node as the driver, and reports their progress and
 //! results to the coordinator.
 
+use super::comparison::{ComparisonAttempt, ComparisonDependencies};
 use super::embedding_wait::wait_for_embeddings;
 use super::input_planner::InputPlanner;
 use super::item_copies::copy_items_to_owners;
-use super::snapshot::TrainingSnapshots;
+use super::snapshot::{TrainingSnapshots, snapshot_positions};
 use super::transport::RpcWorkerTransport;
 use super::variants::VariantDistributor;
 use crate::membership::coordinators::RemoteCoordinators;
 use crate::models::part_store::PartStore;
 use docent_model::evaluation::EvaluationReport;
 use docent_placement::SlotHasher;
-use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
 use docent_proto::internal::coordinator::{CoordinatorRequest, JobReport, JobUpdate, TrainedModel};
 use docent_rpc::PeerClient;
 use docent_runtime::{Clock, Deadline, OnExit, Supervisor};
@@ -25,9 +25,8 @@ use docent_train::{
 };
 use docent_types::codec::FORMAT_VERSION;
 use docent_types::collection::{CollectionState, CollectionView};
-use docent_types::metadata::{
-    ClusterMetadata, JobProgress, JobState, ModelPart, ProgressSample, RegisteredModel, TrainingJob,
-};
+use docent_types::comparison::{CandidateModel, Comparison};
+use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelPart, ProgressSample, TrainingJob};
 use docent_types::model_import::{ModelImportKind, SEEN_HOLDOUT_METRIC};
 use docent_types::quality::{BASELINE_METRICS, HOLDOUT_START_METRIC, LIVE_COMPARISON_METRICS, scoring};
 use docent_types::schedule::ACCEPTED_EVENTS_METRIC;
@@ -36,7 +35,7 @@ use docent_types::training::{
     AlgorithmRegistry, AlgorithmSettings, DatasetSize, HoldoutSplit, TrainSettings, TrainingDataLimits,
 };
 use docent_types::variant_fit::{ASSOCIATIONS_METRIC, VariantAssociations};
-use docent_types::{CollectionId, Error, ErrorKind, Keyspace, LogPosition, NodeId, Result, SLOTS, Slot, SlotRange};
+use docent_types::{CollectionId, Error, ErrorKind, Keyspace, LogPosition, NodeId, Result, SLOTS, SlotRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,6 +92,7 @@ pub struct JobRunner {
     pub checkpoint_interval: Duration,
     /// Times progress reports and checkpoints, and tells a job that leaves out users which likes are in the future.
     pub clock: Arc<dyn Clock>,
+    pub comparisons: Arc<ComparisonDependencies>,
 }
 
 impl JobRunner {
@@ -122,6 +122,7 @@ impl JobRunner {
             }
 
             self.training_snapshots.release_finished(&cluster_metadata);
+            self.comparisons.store.release_unused(&cluster_metadata, self.clock.monotonic());
             self.worker.evict_finished_jobs(|job| self.training_snapshots.may_be_running(&cluster_metadata, job));
             tokio::select! {
                 changed = metadata_watch.changed() => if changed.is_err() { return Ok(()) },
@@ -162,11 +163,13 @@ impl JobRunner {
 
         let result = match self.run_attempt(attempt, &job, progress_sender, cancel.clone()).await {
             // The upload is removed when the job succeeds, so unlike a trained model, this one cannot be made again.
-            Ok(model) if job.settings.upload_id().is_some() => self.store_second_copies(model).await,
+            Ok(JobUpdate::Finished(model)) if job.settings.upload_id().is_some() => {
+                self.store_second_copies(model).await.map(JobUpdate::Finished)
+            }
             result => result,
         };
         let update = match result {
-            Ok(model) => JobUpdate::Finished(model),
+            Ok(update) => update,
             Err(_) if cancel.is_cancelled() => return Ok(()),
             Err(error) => {
                 tracing::warn!(job = job.id, attempt = job.epoch, %error, "training attempt failed");
@@ -237,14 +240,15 @@ impl JobRunner {
         Ok(())
     }
 
-    /// Pins the input, resolves the settings that depend on the data, and trains the model.
+    /// Pins the input, resolves the settings that depend on the data, and trains the model. A comparison judges
+    /// that model instead of returning it.
     async fn run_attempt(
         &self,
         attempt: AttemptId,
         job: &TrainingJob,
         progress: mpsc::Sender<ProgressSample>,
         cancel: CancellationToken,
-    ) -> Result<TrainedModel> {
+    ) -> Result<JobUpdate> {
         // Validate again, because a study's trial combines values that were only checked one by one.
         self.algorithm_registry().parse_settings((&job.settings).into())?;
 
@@ -252,6 +256,7 @@ impl JobRunner {
         let driver = TrainingDriver::new(self.algorithms.clone(), Arc::new(move || clock.monotonic()))
             .with_progress_polling(PROGRESS_INTERVAL);
         let transport = Arc::new(RpcWorkerTransport(self.peer_client.clone()));
+        let comparison_progress = progress.clone();
         // A sample is dropped if the queue is full, which is harmless because newer ones follow.
         let on_progress = move |step: TrainingProgress| {
             record_progress_metrics(&step);
@@ -261,7 +266,8 @@ impl JobRunner {
         on_progress(initial_progress.clone());
 
         let gateway = self.gateway.in_collection(attempt.collection)?;
-        let schema = job_schema(&gateway.collection(), job)?;
+        let base_schema = job_schema(&gateway.collection(), job)?;
+        let schema = attempt_schema(&base_schema, job)?;
         let algorithm_name = job.settings.algorithm.name.as_str();
         if let Some(encoder) = schema.text_encoder
             && self.algorithms.iter().any(|known| known.name() == algorithm_name && known.reads_item_texts())
@@ -289,9 +295,25 @@ impl JobRunner {
                 attribute,
             };
             let variants = distributor.run().await?;
-            if !variants.is_empty() {
+            if !variants.is_empty() && job.comparison.is_none() {
                 associations = distributor.find_associations(variants, planner.schema.anonymity_threshold).await?;
             }
+        }
+
+        let comparison = job.comparison.as_deref().map(|comparison| ComparisonAttempt {
+            dependencies: &self.comparisons,
+            gateway: &gateway,
+            job,
+            comparison,
+            base_schema,
+            input: &input,
+            progress: comparison_progress,
+            cancel: cancel.clone(),
+        });
+        if let Some(comparison) = &comparison
+            && let Some(outcome) = comparison.prepare().await?
+        {
+            return Ok(JobUpdate::Compared(outcome));
         }
 
         let view = CollectionView::new(gateway.newest_metadata(), attempt.collection)?;
@@ -306,12 +328,12 @@ impl JobRunner {
                 vectors: imported_input(&view, &job.settings, ModelImportKind::Vectors)?,
                 ranker: imported_input(&view, &job.settings, ModelImportKind::Ranker)?,
             },
-            live_baseline: live_baseline(&view.collection, &job.settings, product_attribute),
-            assignment: input.assignment,
+            live_baseline: live_baseline(&view.collection, job, product_attribute),
+            assignment: input.assignment.clone(),
             checkpoints: Some(CheckpointPlan {
                 input_hash: self.checkpoint_input_hash(&input.snapshot_hash, job, view.cluster.format()),
-                checkpoint_replicas: input.checkpoint_replicas,
-                nodes: input.nodes,
+                checkpoint_replicas: input.checkpoint_replicas.clone(),
+                nodes: input.nodes.clone(),
                 interval: self.checkpoint_interval,
             }),
             phase_timeout: PHASE_TIMEOUT,
@@ -335,7 +357,11 @@ impl JobRunner {
 
         let result = training.run().await.map_err(train_error)?;
         let global_hash = self.part_store.put(&result.global)?;
-        let mut model = to_trained_model(self.node, input.snapshot_positions, &result, global_hash)?;
+        let mut model = to_trained_model(self.node, input.snapshot_positions.clone(), &result, global_hash)?;
+        if let Some(comparison) = &comparison {
+            let algorithm = &training.plan.settings.algorithm.name;
+            return comparison.judge_trained(algorithm, &model).await.map(JobUpdate::Compared);
+        }
         let rule_count: usize = associations.rules.values().map(BTreeMap::len).sum();
         if rule_count > 0 {
             let global = associations.prepend_to(&result.global);
@@ -354,14 +380,16 @@ impl JobRunner {
         if may_have_seen_holdout(&job.settings, &model.metrics) {
             model.metrics.insert(SEEN_HOLDOUT_METRIC.to_owned(), 1.0);
         }
-        Ok(model)
+        Ok(JobUpdate::Finished(model))
     }
 
-    /// Identifies what a checkpoint depends on: the training snapshot, the parent, which a later attempt may give up,
-    /// and the reading of events, the channels and the features, which an upgrade or its finalization may change.
+    /// Identifies what a checkpoint depends on: the training snapshot, the candidate, the parent, which a later attempt
+    /// may give up, and the reading of events, the channels and the features, which an upgrade or its finalization may
+    /// change.
     fn checkpoint_input_hash(&self, snapshot_hash: &[u8; 32], job: &TrainingJob, cluster_format: u8) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_keyed(snapshot_hash);
         hasher.update(&job.settings.algorithm.warm_from().unwrap_or(0).to_le_bytes());
+        hasher.update(&job.comparison.as_ref().map_or(0, |comparison| comparison.current).to_le_bytes());
         hasher.update(&[cluster_format, FORMAT_VERSION]);
         for algorithm in self.algorithms.iter() {
             hasher.update(algorithm.checkpoint_layout().join(",").as_bytes());
@@ -406,6 +434,16 @@ fn job_schema(collection: &CollectionState, job: &TrainingJob) -> Result<Arc<Sch
         );
         Error::new(ErrorKind::Internal, message)
     })
+}
+
+/// Returns the schema with which an attempt trains, which a comparison's candidate may change.
+fn attempt_schema(job_schema: &Arc<Schema>, job: &TrainingJob) -> Result<Arc<Schema>> {
+    let candidate = job.comparison.as_deref().and_then(Comparison::current_candidate);
+    let Some(CandidateModel::Trained { schema_changes, .. }) = candidate.map(|candidate| &candidate.model) else {
+        return Ok(job_schema.clone());
+    };
+    let changed = schema_changes.apply_to(job_schema).map_err(|error| Error::invalid("candidates", error.message))?;
+    Ok(Arc::new(changed))
 }
 
 /// Returns the version from which a job continues. The coordinator has fixed it before the attempt started.
@@ -468,14 +506,14 @@ fn alive_nodes(cluster_metadata: &ClusterMetadata) -> impl Iterator<Item = u64> 
 }
 
 /// Returns the live version, for comparison with the new model. There is no comparison without a holdout, for a
-/// study's trial, which never goes live, or with a version whose products differ from those of `product_attribute`.
+/// study's trial or a candidate, which are compared with each other, or with a version whose products differ from those
+/// of `product_attribute`.
 fn live_baseline(
     collection: &CollectionState,
-    settings: &TrainSettings,
+    job: &TrainingJob,
     product_attribute: Option<&str>,
 ) -> Option<LiveBaseline> {
-    let is_trial = !settings.activate && !settings.refit;
-    if is_trial || settings.holdout <= 0.0 {
+    if job.comparison.is_some() || collection.is_study_trial(job) || job.settings.holdout <= 0.0 {
         return None;
     }
     let live = collection.live_model().filter(|live| live.product_attribute.as_deref() == product_attribute)?;
@@ -488,16 +526,6 @@ fn live_baseline(
         rating_weight: live.metrics.get(scoring::RATING_WEIGHT).map(|weight| *weight as f32),
         ratings_outweigh_choices: live.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES),
     })
-}
-
-/// Returns the log index of a version's training snapshot for each virtual worker, or `None` if one is not known.
-fn snapshot_positions(collection: &CollectionState, model: &RegisteredModel) -> Option<Vec<u64>> {
-    let mut snapshot_positions = Vec::new();
-    for virtual_worker in 0..VIRTUAL_WORKERS {
-        let first_slot = Slot(virtual_worker * SLOTS_PER_VIRTUAL_WORKER);
-        snapshot_positions.push(collection.snapshot_sequence(&model.snapshot_positions, first_slot)?);
-    }
-    Some(snapshot_positions)
 }
 
 /// Converts the API's training settings to the trainer's.
@@ -603,7 +631,8 @@ fn model_metrics(result: &JobResult) -> BTreeMap<String, f64> {
     let mut metrics = BTreeMap::from([
         ("users".to_owned(), counts.users as f64),
         ("items".to_owned(), counts.items as f64),
-        ("positives".to_owned(), counts.positives as f64),
+        // Without a refit some remain held out, which must not look like a change of the data.
+        ("positives".to_owned(), (counts.positives + counts.held_out) as f64),
         (ACCEPTED_EVENTS_METRIC.to_owned(), counts.accepted_events as f64),
         ("bytes_exchanged".to_owned(), result.bytes_pulled as f64),
     ]);

@@ -4,6 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`job_runner`] | runs the jobs that this node drives |
+//! | [`comparison`] | judges the candidates of a comparison |
 //! | `embedding_wait` | lets a job wait until the items' texts are encoded |
 //! | `input_planner` | creates a job's training snapshot and assigns virtual workers to nodes |
 //! | [`snapshot`] | pins this node's replicas at a training snapshot |
@@ -21,6 +22,7 @@
 //! | `system_memory` | reads the memory limits of the machine and of cgroups |
 
 pub mod checkpoints;
+pub mod comparison;
 pub mod cpu_monitor;
 mod embedding_wait;
 pub mod input;

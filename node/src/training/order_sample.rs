@@ -3,7 +3,7 @@
 //! Users are ordered by slot, so the first of each virtual worker are a sample that does not depend on the nodes.
 
 use super::snapshot::{TrainingSnapshots, pinned_shard_for, virtual_worker_slots};
-use docent_feedback::training::{ItemNaming, TrainingUser, scan_training_users};
+use docent_feedback::training::{EventSelection, ItemNaming, TrainingUser, scan_training_users};
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
 use docent_shard::UserShard;
@@ -32,7 +32,7 @@ pub(crate) fn sample_orders(
     virtual_worker: u16,
 ) -> Result<Vec<Vec<Vec<u64>>>> {
     let (pinned_shards, schema) = snapshots.get(job, job_epoch)?;
-    let latest_event_ms = snapshots.latest_event_ms(job, job_epoch)?;
+    let selection = EventSelection::until(snapshots.latest_event_ms(job, job_epoch)?);
     let slots = virtual_worker_slots(virtual_worker);
     let shard = pinned_shard_for(&pinned_shards, Keyspace::Users, slots)?;
     let is_purchase_type: Vec<bool> = schema.types.keys().map(|name| schema.is_purchase(name)).collect();
@@ -53,7 +53,7 @@ pub(crate) fn sample_orders(
     };
     let mut customers = Vec::new();
     let mut line_count: usize = 0;
-    scan_training_users(&UserShard::new(hasher), &*shard.view, slots, &schema, latest_event_ms, naming, &mut |user| {
+    scan_training_users(&UserShard::new(hasher), &*shard.view, slots, &schema, selection, naming, &mut |user| {
         if user.is_customer {
             let orders = newest_orders(&user, &fingerprints.borrow(), &is_purchase_type);
             line_count += orders.iter().map(Vec::len).sum::<usize>();

@@ -12,11 +12,16 @@ use docent_proto::internal::products::TrainingVariants;
 use docent_runtime::Deadline;
 use docent_serving::change_tracker::ChangeTracker;
 use docent_shard::{InMemoryView, StateView};
+use docent_train::VIRTUAL_WORKERS;
+use docent_types::collection::CollectionState;
 use docent_types::command::{ItemCommand, UserCommand};
+use docent_types::comparison::EventSplit;
 use docent_types::limits::MAX_FUTURE_MS;
-use docent_types::metadata::ClusterMetadata;
+use docent_types::metadata::{ClusterMetadata, RegisteredModel};
 use docent_types::schema::Schema;
-use docent_types::{CollectionId, DAY_MS, Error, ErrorKind, Keyspace, LogPosition, Result, ShardId, SlotRange, codec};
+use docent_types::{
+    CollectionId, DAY_MS, Error, ErrorKind, Keyspace, LogPosition, Result, ShardId, Slot, SlotRange, codec,
+};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,6 +79,16 @@ pub(super) fn pinned_shard_for(shards: &PinnedShards, keyspace: Keyspace, slots:
     Err(Error::new(ErrorKind::NotFound, message))
 }
 
+/// Returns the log index of a version's training snapshot for each virtual worker, or `None` if one is not known.
+pub(super) fn snapshot_positions(collection: &CollectionState, model: &RegisteredModel) -> Option<Vec<u64>> {
+    let mut snapshot_positions = Vec::new();
+    for virtual_worker in 0..VIRTUAL_WORKERS {
+        let first_slot = Slot(virtual_worker * SLOTS_PER_VIRTUAL_WORKER);
+        snapshot_positions.push(collection.snapshot_sequence(&model.snapshot_positions, first_slot)?);
+    }
+    Some(snapshot_positions)
+}
+
 /// The attempt on whose behalf shards are pinned.
 pub struct AttemptSpec {
     pub collection: CollectionId,
@@ -98,6 +113,8 @@ struct JobSnapshot {
     products: Arc<TrainingProducts>,
     /// A later attempt may have another snapshot, so it starts without these.
     copied_items: CopiedItems,
+    /// The split whose held-out events the newest attempt must not see, if the job is a comparison.
+    split: Option<Arc<EventSplit>>,
 }
 
 /// The pins of running jobs, by job id. They belong to a job's newest attempt, which may have taken them over from an
@@ -187,6 +204,7 @@ impl TrainingSnapshots {
             pinned_shards: PinnedShards::new(),
             products: Arc::default(),
             copied_items: CopiedItems::new(),
+            split: None,
         });
         if snapshot.job_epoch > job_epoch {
             return Err(Error::new(
@@ -197,6 +215,7 @@ impl TrainingSnapshots {
         if snapshot.job_epoch < job_epoch {
             snapshot.products = Arc::default();
             snapshot.copied_items.clear();
+            snapshot.split = None;
         }
         snapshot.job_epoch = job_epoch;
         snapshot.schema = schema;
@@ -226,6 +245,16 @@ impl TrainingSnapshots {
     pub(super) fn latest_event_ms(&self, job_id: u64, job_epoch: u64) -> Result<i64> {
         let now_ms = self.with_attempt(job_id, job_epoch, |snapshot| snapshot.now_ms)?;
         Ok((now_ms / DAY_MS + 1) * DAY_MS + MAX_FUTURE_MS)
+    }
+
+    /// Hides the events that `split` holds out from an attempt's training. Fails like [`Self::get`].
+    pub(super) fn set_split(&self, job_id: u64, job_epoch: u64, split: EventSplit) -> Result<()> {
+        self.with_attempt(job_id, job_epoch, |snapshot| snapshot.split = Some(Arc::new(split)))
+    }
+
+    /// Returns what [`Self::set_split`] has set for an attempt. Fails like [`Self::get`].
+    pub(super) fn split(&self, job_id: u64, job_epoch: u64) -> Result<Option<Arc<EventSplit>>> {
+        self.with_attempt(job_id, job_epoch, |snapshot| snapshot.split.clone())
     }
 
     /// Returns the products of an attempt's snapshot. Fails like [`Self::get`].

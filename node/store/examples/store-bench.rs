@@ -12,7 +12,7 @@ use docent_feedback::EventInterpretation;
 use docent_feedback::activity::scan_activities;
 use docent_feedback::history::read_history;
 use docent_feedback::popularity_counts::UserSignals;
-use docent_feedback::training::{ItemNaming, scan_training_users};
+use docent_feedback::training::{EventSelection, ItemNaming, scan_training_users};
 use docent_placement::SlotHasher;
 use docent_placement::hash::fingerprint;
 use docent_shard::{ItemShard, StateView, Transaction, UserShard};
@@ -219,7 +219,8 @@ impl Bench {
                 }))
             };
             let naming = ItemNaming { product_id: &|_| None, item_number: number };
-            scan_training_users(&machine, &view, ALL_SLOTS, &Schema::default(), i64::MAX, naming, &mut |user| {
+            let selection = EventSelection::until(i64::MAX);
+            scan_training_users(&machine, &view, ALL_SLOTS, &Schema::default(), selection, naming, &mut |user| {
                 pairs += user.positives.len();
                 Ok(ControlFlow::Continue(()))
             })?;

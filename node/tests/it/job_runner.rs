@@ -36,6 +36,7 @@ async fn pins_are_retained_until_the_job_is_known_to_have_finished() {
             schema_revision: 1,
             low_cpu_shares: BTreeMap::new(),
             is_daily: false,
+            comparison: None,
         };
         let mut metadata = ClusterMetadata::default();
         metadata.collections.default_collection_mut().jobs.insert(1, job);

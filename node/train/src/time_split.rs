@@ -46,7 +46,8 @@ pub(crate) fn quantiles<T: Copy + Ord>(mut values: Vec<T>) -> Vec<T> {
 }
 
 impl TimeSample {
-    pub(crate) fn new(users: &[UserHistory]) -> TimeSample {
+    /// Summarizes the users of one virtual worker.
+    pub fn new(users: &[UserHistory]) -> TimeSample {
         let mut times = Vec::new();
         let mut spans = Vec::new();
         for user in users {
@@ -91,7 +92,7 @@ impl TimeCut {
     /// Chooses the cut that holds out about `fraction` of the events. `samples` must be in the order of their virtual
     /// workers. Returns `None` if the data has no usable times. `trained_until_ms` has the end of the training data
     /// of each model that the job imports, or 0 for one that has seen no events.
-    pub(crate) fn choose(samples: &[TimeSample], fraction: f32, trained_until_ms: &[i64]) -> Option<TimeCut> {
+    pub fn choose(samples: &[TimeSample], fraction: f32, trained_until_ms: &[i64]) -> Option<TimeCut> {
         let mut events = Vec::new();
         let mut users = Vec::new();
         for sample in samples {

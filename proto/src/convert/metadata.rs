@@ -254,6 +254,7 @@ impl From<&TrainingJob> for v1::Job {
             progress_history: Vec::new(),
             waiting_reason: String::new(),
             full_run_reason: job.full_run_reason.clone().unwrap_or_default(),
+            comparison: job.comparison.as_deref().map(Into::into),
         }
     }
 }

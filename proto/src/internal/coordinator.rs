@@ -9,6 +9,7 @@ use docent_types::backup::serving::ServingRecord;
 use docent_types::checkout::SaleReport;
 use docent_types::codec::{FieldSince34, FieldSince35, FieldSince36};
 use docent_types::collection::{CollectionChange, StoredBytes};
+use docent_types::comparison::{Comparison, ComparisonProgress};
 use docent_types::experiment::ExperimentChange;
 use docent_types::health::{HealthProblem, HealthReport};
 use docent_types::import::ImportEntry;
@@ -152,6 +153,11 @@ pub enum CoordinatorRequest {
     },
     /// Makes an upload the collection's text encoder, or removes the current one. Since format 36.
     SetTextEncoder(Option<TextEncoder>),
+    /// Queues the job of a comparison, with the settings of its first trained candidate. Since format 36.
+    StartComparison {
+        settings: TrainSettings,
+        comparison: Box<Comparison>,
+    },
 }
 
 impl CoordinatorRequest {
@@ -364,6 +370,8 @@ pub enum JobUpdate {
     /// Reports that a node gets only `percent` of the CPU time that the job needs there, or with `None` that it gets
     /// enough again. Any node may report this for the current attempt.
     LowCpuShare { node: NodeId, percent: Option<u8> },
+    /// This attempt of a comparison has ended. Since format 36.
+    Compared(ComparisonProgress),
 }
 
 /// The output of a successful training job.

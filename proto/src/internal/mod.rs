@@ -5,6 +5,7 @@
 //! | [`shard`] | requests from gateways to shard replicas |
 //! | [`audience`] | the scan of users for an item's audience |
 //! | [`coordinator`] | requests from members to the coordinator |
+//! | [`comparison`] | the reads of an offline comparison |
 //! | [`parts`] | the transfer of model parts |
 //! | [`fingerprints`] | compact sets of items |
 //! | [`products`] | the parts of shard requests that concern products and variants |
@@ -22,6 +23,7 @@
 pub mod audience;
 pub mod clicks;
 pub mod collector;
+pub mod comparison;
 pub mod coordinator;
 pub mod encoding;
 pub mod exposure;
@@ -65,6 +67,8 @@ pub enum ServiceId {
     ListChanges = 11,
     /// Handles [`text_encoders::EncoderRequest`]. Since format 36.
     TextEncoders = 12,
+    /// Handles [`comparison::ComparisonRequest`]. Since format 36.
+    Comparisons = 13,
 }
 
 impl ServiceId {
@@ -83,6 +87,7 @@ impl ServiceId {
             ServiceId::HeldLists => "held_lists",
             ServiceId::ListChanges => "list_changes",
             ServiceId::TextEncoders => "text_encoders",
+            ServiceId::Comparisons => "comparisons",
         }
     }
 
@@ -102,6 +107,7 @@ impl ServiceId {
             HeldLists,
             ListChanges,
             TextEncoders,
+            Comparisons,
         ]
         .into_iter()
         .find(|service| *service as u32 == number)

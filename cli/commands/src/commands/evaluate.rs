@@ -1,4 +1,7 @@
 //! `docent evaluate`: shows the offline metrics of a model version, or trains a trial model and shows its metrics.
+//! With candidates, it compares them.
+
+pub mod comparison;
 
 use crate::commands::training_flags::{MODEL_FLAG_GROUP, ModelArgs};
 use crate::commands::{diversity_metrics, train};
@@ -8,6 +11,7 @@ use crate::http_types;
 use crate::model_summary;
 use crate::model_versions;
 use crate::output;
+use comparison::{COMPARISON_FLAG_GROUP, ComparisonArgs};
 use docent_client::ClusterClient;
 use docent_proto::convert::metadata::settings_from_proto;
 use docent_proto::v1;
@@ -17,10 +21,12 @@ use docent_proto::v1;
 pub struct EvaluateArgs {
     /// Model version whose training-time metrics to show. If omitted, a model is trained with the settings below and
     /// evaluated, but not made live
-    #[arg(conflicts_with = MODEL_FLAG_GROUP)]
+    #[arg(conflicts_with_all = [MODEL_FLAG_GROUP, COMPARISON_FLAG_GROUP])]
     version: Option<u64>,
     #[command(flatten)]
     model: ModelArgs,
+    #[command(flatten)]
+    comparison: ComparisonArgs,
 }
 
 /// The metrics that are reported at each cutoff, in table order. The first five have confidence intervals.
@@ -40,6 +46,9 @@ const METRIC_NAMES: [&str; 10] = [
 /// Runs `docent evaluate`.
 pub async fn run(flags: &GlobalFlags, args: &EvaluateArgs) -> Result<()> {
     let cluster = flags.cluster_client()?;
+    if args.comparison.is_requested() {
+        return comparison::run(flags, &cluster, &args.comparison, &args.model.0).await;
+    }
     let mut model = match args.version {
         Some(version) => find_model(&cluster, version).await?,
         None => {

@@ -74,6 +74,13 @@ fn print_jobs(jobs: &[v1::Job]) {
         if !job.full_run_reason.is_empty() {
             output::print_line(job_progress::describe_full_run(job));
         }
+        if let Some(comparison) = &job.comparison {
+            let state = match &comparison.report {
+                Some(report) => report.summary.clone(),
+                None => job_progress::describe_candidate(comparison),
+            };
+            output::print_line(format!("job {} is a comparison: {state}", job.id));
+        }
         if !job.waiting_reason.is_empty() {
             output::print_line(format!("job {} is waiting: {}", job.id, job.waiting_reason));
         }

@@ -16,4 +16,4 @@ pub use cluster::{ClusterStatus, cluster, replica_move, shard_split};
 pub use data::{event, item, user};
 pub use fields::convert_all;
 pub use recommendations::{explanation, recommend_response, recommendation_history, stored_recommendation};
-pub use training::{job, model, schedule, study};
+pub use training::{compared_user, job, model, schedule, study};

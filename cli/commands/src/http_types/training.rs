@@ -3,6 +3,7 @@
 use super::fields::{convert_all, narrow, non_empty, non_zero, parse_variant};
 use crate::error::{CliError, Result};
 use crate::model_summary;
+use docent_api::comparisons::{CandidateList, ComparedUser, Comparison, ComparisonFigure, ComparisonReport};
 use docent_api::jobs::{Job, JobProgress};
 use docent_api::model_uploads::ModelImport;
 use docent_api::models::{ListQuality, Model, ModelPart, ModelQuality};
@@ -10,6 +11,7 @@ use docent_api::schedules::Schedule;
 use docent_api::studies::{SearchRangeSpec, Study, Trial};
 use docent_proto::convert::metadata::settings_from_proto;
 use docent_proto::v1;
+use docent_types::comparison::CandidateInput;
 use jiff::SignedDuration;
 
 /// Converts a training job. Its progress history is omitted, because the console presents it.
@@ -25,12 +27,52 @@ pub fn job(job: &v1::Job) -> Result<Job> {
         full_run_reason: non_empty(&job.full_run_reason),
         error: non_empty(&job.error),
         version: non_zero(job.version),
+        comparison: job.comparison.as_ref().map(comparison).transpose()?,
         created_ms: job.created_ms,
         schema_revision: job.schema_revision,
         imported_vectors: job.imported_vectors.clone().map(model_import),
         imported_ranker: job.imported_ranker.clone().map(model_import),
         progress_history: Vec::new(),
     })
+}
+
+fn comparison(comparison: &v1::Comparison) -> Result<Comparison> {
+    let candidates = comparison.candidates.iter().cloned().map(CandidateInput::from);
+    Ok(Comparison {
+        candidates: candidates.map(Into::into).collect(),
+        current: comparison.current,
+        report: comparison.report.as_ref().map(comparison_report).transpose()?,
+    })
+}
+
+fn comparison_report(report: &v1::ComparisonReport) -> Result<ComparisonReport> {
+    let verdicts = report.verdicts.iter().map(|(name, verdict)| Ok((name.clone(), parse_variant(verdict)?)));
+    Ok(ComparisonReport {
+        summary: report.summary.clone(),
+        winner: report.winner.clone(),
+        verdicts: verdicts.collect::<Result<_>>()?,
+        cut_ms: report.cut_ms,
+        figures: convert_all(&report.figures, comparison_figure)?,
+        warnings: report.warnings.clone(),
+    })
+}
+
+fn comparison_figure(figure: &v1::ComparisonFigure) -> Result<ComparisonFigure> {
+    Ok(ComparisonFigure {
+        list: parse_variant(&figure.list)?,
+        likes: parse_variant(&figure.likes)?,
+        candidate: figure.candidate.clone(),
+        users: figure.users,
+        ndcg: figure.ndcg,
+        difference: figure.difference,
+        margin: figure.margin,
+    })
+}
+
+/// Converts one user of a comparison.
+pub fn compared_user(user: v1::ComparedUser) -> ComparedUser {
+    let lists = user.lists.into_iter().map(|v1::CandidateList { item_ids, ndcg }| CandidateList { item_ids, ndcg });
+    ComparedUser { user_id: user.user_id, change: user.change, liked: user.liked, lists: lists.collect() }
 }
 
 fn job_progress(progress: v1::JobProgress) -> JobProgress {

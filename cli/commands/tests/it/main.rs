@@ -8,6 +8,7 @@ mod cli;
 mod demo;
 mod diversity_metrics;
 mod error;
+mod evaluate_comparison;
 mod export;
 mod export_lines;
 mod export_parquet_tables;

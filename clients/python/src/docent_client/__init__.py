@@ -10,6 +10,7 @@
 """
 
 from ._client import AsyncClient, Client
+from ._comparisons import Comparison
 from ._errors import (
     ApiError,
     DeliveryError,
@@ -42,6 +43,7 @@ __all__ = [
     "BaselineComparison",
     "BatchingOptions",
     "Client",
+    "Comparison",
     "DeliveryError",
     "DocentError",
     "Evaluation",

@@ -177,6 +177,9 @@ class Client:
 
     train = _blocking(Operations.train)
     evaluate = _blocking(Operations.evaluate)
+    compare = _blocking(Operations.compare)
+    wait_for_comparison = _blocking(Operations.wait_for_comparison)
+    compared_users = _blocking_iterator(Operations.compared_users)
     start_training = _blocking(Operations.start_training)
     wait_for_model = _blocking(Operations.wait_for_model)
     get_job = _blocking(Operations.get_job)

@@ -17,6 +17,7 @@ import msgspec
 
 from . import types
 from ._batches import Batch, events_route
+from ._comparisons import Comparison, to_candidate
 from ._entities import ITEM_UPDATES, ITEMS, USERS, EntityFormat, batch_entities
 from ._errors import (
     ApiError,
@@ -44,7 +45,7 @@ from ._results import ResultsOptions, ResultsReport, to_results_parameters
 from ._settings import resolve_settings
 from ._training import Evaluation, Job, Model
 from ._transport import DEFAULT_ATTEMPT_TIMEOUT_S, ApiRequest, ApiResponse, Backoff, Deadline, Transport
-from ._values import Id, Time, merge_patch, quote_id, to_id, to_json, without_none
+from ._values import Id, Time, merge_patch, quote_id, to_id, to_json, to_milliseconds, without_none
 from ._vectors import FactorModel, Keyspace, Vectors, VectorSource
 
 logger = logging.getLogger("docent_client")
@@ -695,6 +696,47 @@ class Operations(ABC):
             raise TrainingError(f"version {model.version} was not evaluated, because nothing was held out: {causes}")
         return model.evaluation
 
+    async def compare(
+        self, *candidates: int | Mapping[str, Any], cut: Time | None = None, users_max: int | None = None
+    ) -> Comparison:
+        """Compares candidates on the same held-out events, like `docent evaluate --candidate`. It leaves no version.
+
+        Args:
+            candidates: Two to eight, of which the first is the baseline. Each is the number of a stored version, or a
+                dictionary of training settings, which may also have a `name`, `weights` of event types,
+                `item_attributes` and `user_attributes`. `{}` is the default model.
+            cut: The time from which events are held out. Default: about the last tenth of the events or, with a
+                stored version, all that are newer than its training.
+            users_max: The number of users beyond which a sample is compared. Default: 10,000.
+
+        Raises:
+            TrainingError: The job failed, for example because no user has likes after the cut.
+        """
+        body = {"candidates": list(map(to_candidate, candidates)), "cut": to_milliseconds(cut), "users_max": users_max}
+        await self._send_tracked_events_first()
+        response = await self.request("POST", "/v1/comparisons", json=without_none(body))
+        return await self.wait_for_comparison(response.json()["id"])
+
+    async def wait_for_comparison(self, job_id: int, *, timeout: float = math.inf) -> Comparison:
+        """Returns the report of a comparison, once its job has ended. It raises like `wait_for_model`."""
+        job = await self._wait_for_job(job_id, Deadline(timeout))
+        comparison = job.response.get("comparison")
+        report = comparison.get("report") if comparison else None
+        if comparison is None or report is None:
+            raise TrainingError(f"job {job_id} is not a comparison")
+        return Comparison(job_id, comparison, report)
+
+    async def compared_users(self, job_id: int, *, pseudonymous: bool = False) -> AsyncIterator[types.ComparedUser]:
+        """Iterates over the users of a comparison, those whose lists changed most first, for six hours after it.
+
+        Each has the held-out items that were new to them, and every candidate's list of such items. User ids are
+        pseudonyms with `pseudonymous`, and for a key without the role `personal-data`.
+        """
+        path = f"/v1/jobs/{quote_id(job_id)}/compared-users"
+        async for page in self._read_pages(path, {"limit": _PAGE_SIZE, "pseudonymous": pseudonymous}):
+            for user in page["users"]:
+                yield user
+
     async def start_training(self, **settings: Unpack[types.TrainSettings]) -> Job:
         """Queues a training job. Without settings, it derives them from the data."""
         await self._send_tracked_events_first()
@@ -711,7 +753,9 @@ class Operations(ABC):
         """
         deadline = Deadline(timeout)
         job = await self._wait_for_job(job_id, deadline)
-        version = job.version or 0
+        if job.version is None:
+            raise TrainingError(f"job {job_id} is a comparison, which leaves no model; use wait_for_comparison")
+        version = job.version
         should_activate = job.settings.get("activate") is not False
         while True:
             models = {model.version: model for model in await self.list_models()}

@@ -65,6 +65,9 @@ class Job(_ResponseFields):
         return self.state in ("succeeded", "failed", "cancelled")
 
     def __repr__(self) -> str:
+        comparison = self.response.get("comparison")
+        if comparison and (report := comparison.get("report")):
+            return f"job {self.id} succeeded: {report['summary']}"
         if self.state == "succeeded":
             return f"job {self.id} succeeded: model version {self.version}"
         if self.state == "failed":
@@ -77,6 +80,8 @@ class Job(_ResponseFields):
 
 def _describe_activity(job: types.Job) -> str | None:
     parts = []
+    if (comparison := job.get("comparison")) and job["state"] == "running":
+        parts.append(f"candidate {comparison['current'] + 1} of {len(comparison['candidates'])}")
     if progress := job.get("progress"):
         parts.append(f"step {progress['step']} of {progress['steps']}: {progress['activity']}")
     if waiting_reason := job.get("waiting_reason"):

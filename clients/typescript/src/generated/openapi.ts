@@ -227,6 +227,26 @@ export interface paths {
     patch?: never;
     trace?: never;
   };
+  "/v1/comparisons": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    get?: never;
+    put?: never;
+    /**
+     * Compare candidates offline
+     * @description The job leaves no version and changes no schema. Its `comparison` gets the report.
+     */
+    post: operations["start_comparison"];
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
   "/v1/data-quality": {
     parameters: {
       query?: never;
@@ -815,6 +835,23 @@ export interface paths {
     };
     /** Read a training job */
     get: operations["get_job"];
+    put?: never;
+    post?: never;
+    delete?: never;
+    options?: never;
+    head?: never;
+    patch?: never;
+    trace?: never;
+  };
+  "/v1/jobs/{job}/compared-users": {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    /** List a comparison's users, those whose lists changed most first */
+    get: operations["list_compared_users"];
     put?: never;
     post?: never;
     delete?: never;
@@ -2575,6 +2612,23 @@ export interface components {
       /** @description The provider's permanent id of the person. */
       subject: string;
     };
+    /** @description The list that one candidate gave a user. */
+    CandidateList: {
+      /** @description Ids of up to 20 items, best first. */
+      item_ids: string[];
+      /**
+       * Format: double
+       * @description Its NDCG@20.
+       */
+      ndcg: number;
+    };
+    /**
+     * @description How a candidate compares with the first. It is `better` if some interval lies above zero and none below, and `mixed` if there are both.
+     *
+     *     Values: `better`, `worse`, `mixed`, `undecided`.
+     * @enum {string}
+     */
+    CandidateVerdict: "better" | "worse" | "mixed" | "undecided";
     /** @description Limits the number of items that have the same value of an attribute. */
     Cap: {
       /** @description An attribute, or `category`. Items without a value are not limited. */
@@ -3088,6 +3142,110 @@ export interface components {
      * @enum {string}
      */
     ColumnUsage: "field" | "attribute" | "context" | "ignored";
+    /**
+     * @description A kind of request on which candidates are compared: a personal list at the cut, one in the middle of a visit, the similar items of a visit's first item, or the list for an order's first item.
+     *
+     *     Values: `recommendations`, `within_visit`, `similar`, `bought_together`.
+     * @enum {string}
+     */
+    ComparedList: "recommendations" | "within_visit" | "similar" | "bought_together";
+    /** @description The lists behind one user's part in the figure for the discoveries of `recommendations`. */
+    ComparedUser: {
+      /**
+       * Format: double
+       * @description Share of the items that differ between the first candidate's list and the most different other one, from 0 to 1.
+       */
+      change: number;
+      /** @description Ids of the held-out items that were new to the user. */
+      liked: string[];
+      /** @description One list for each candidate, in their order. */
+      lists: components["schemas"]["CandidateList"][];
+      /** @description Id of the user. It is a pseudonym without the role for personal data. */
+      user_id: string;
+    };
+    /** @description What a job compares, and what it has found. */
+    Comparison: {
+      /** @description The candidates, with their defaults filled in. */
+      candidates: components["schemas"]["ComparisonCandidate"][];
+      /**
+       * Format: int32
+       * @description Index of the candidate that the job's current or next attempt judges, from 0.
+       */
+      current: number;
+      report?: components["schemas"]["ComparisonReport"] | null;
+    };
+    /** @description A stored version, or a model that is trained for one comparison. `{}` is what `POST /v1/jobs` trains by default. */
+    ComparisonCandidate: {
+      /** @description Types of item attributes that replace the schema's. */
+      item_attributes?: {
+        [key: string]: string;
+      };
+      /** @description Its name in the report. Default: `A`, `B` and so on. */
+      name?: string | null;
+      /** @description The settings with which it is trained on the events before the cut. */
+      settings?: components["schemas"]["TrainSettings"];
+      /** @description Types of user attributes that replace the schema's. */
+      user_attributes?: {
+        [key: string]: string;
+      };
+      /**
+       * Format: int64
+       * @description A version that is live, staged or the target of a rollback. It excludes all fields but `name`.
+       */
+      version?: number | null;
+      /** @description Weights of event types that replace the schema's. 0 leaves a type out; any other makes a neutral one positive. */
+      weights?: {
+        [key: string]: number;
+      };
+    };
+    /** @description One candidate's result for one kind of list and of likes. */
+    ComparisonFigure: {
+      /** @description Name of the candidate. */
+      candidate: string;
+      /**
+       * Format: double
+       * @description `ndcg` minus that of the first candidate.
+       */
+      difference?: number | null;
+      likes: components["schemas"]["LikeKind"];
+      list: components["schemas"]["ComparedList"];
+      /**
+       * Format: double
+       * @description Half the width of the paired interval of `difference`, if there are at least 30 users. All intervals of a report
+       *     hold together with a probability of 95 %.
+       */
+      margin?: number | null;
+      /**
+       * Format: double
+       * @description Their mean NDCG@20.
+       */
+      ndcg: number;
+      /**
+       * Format: int64
+       * @description Number of users who have such a request and such likes.
+       */
+      users: number;
+    };
+    /** @description The result of a comparison. */
+    ComparisonReport: {
+      /**
+       * Format: int64
+       * @description Time from which events were held out, in milliseconds since 1970. It is absent for data without times.
+       */
+      cut_ms?: number | null;
+      /** @description One for each kind of list, kind of likes and candidate. */
+      figures: components["schemas"]["ComparisonFigure"][];
+      /** @description The verdicts and the winner in one sentence. */
+      summary: string;
+      /** @description How each candidate after the first compares with the first, by name. */
+      verdicts: {
+        [key: string]: components["schemas"]["CandidateVerdict"];
+      };
+      /** @description What a reader of the figures should know. */
+      warnings: string[];
+      /** @description Name of the candidate that is better than every other one, if there is one. */
+      winner?: string | null;
+    };
     /** @description A backup that is complete. */
     CompletedBackup: {
       /**
@@ -4536,6 +4694,7 @@ export interface components {
        * @description Number of the current attempt. A job starts a new attempt when one of its nodes fails.
        */
       attempt: number;
+      comparison?: components["schemas"]["Comparison"] | null;
       /**
        * Format: int64
        * @description Time at which the job was queued, in milliseconds since 1970.
@@ -4655,10 +4814,29 @@ export interface components {
      * @enum {string}
      */
     Keyspace: "users" | "items";
+    /**
+     * @description Whether a figure counts the items that were new to the user, or those that the user had liked before.
+     *
+     *     Values: `discoveries`, `repeats`.
+     * @enum {string}
+     */
+    LikeKind: "discoveries" | "repeats";
     /** @description All collections. */
     ListCollectionsResponse: {
       /** @description Collections by name, including dropped ones that are not deleted yet. */
       collections: components["schemas"]["Collection"][];
+    };
+    /** @description A page of a comparison's users. */
+    ListComparedUsersResponse: {
+      /** @description Value of `cursor` for the next page. It is absent on the last page, and only there. */
+      next_cursor?: string | null;
+      /**
+       * Format: int32
+       * @description Number of this page's users who were left out, because they have opted out or were erased or merged.
+       */
+      omitted_users: number;
+      /** @description Users, those whose lists changed most first. A page may have none although more follow. */
+      users: components["schemas"]["ComparedUser"][];
     };
     /** @description All experiments. */
     ListExperimentsResponse: {
@@ -6405,6 +6583,30 @@ export interface components {
       stage: string;
     };
     /**
+     * @description Body of `POST /v1/comparisons`.
+     * @example {
+     *       "candidates": [
+     *         {
+     *           "name": "heavy likes",
+     *           "weights": {
+     *             "like": 4
+     *           }
+     *         },
+     *         {}
+     *       ]
+     *     }
+     */
+    StartComparisonRequest: {
+      /** @description Two to eight candidates. The first is the baseline. */
+      candidates: components["schemas"]["ComparisonCandidate"][];
+      cut?: components["schemas"]["Timestamp"] | null;
+      /**
+       * Format: int32
+       * @description The number of users beyond which a sample is compared. Default: 10,000.
+       */
+      users_max?: number | null;
+    };
+    /**
      * @description Body of `POST /v1/experiments`.
      * @example {
      *       "arms": [
@@ -7308,6 +7510,8 @@ export type BrowserSdkSettings = components['schemas']['BrowserSdkSettings'];
 export type Caller = components['schemas']['Caller'];
 export type CallerKey = components['schemas']['CallerKey'];
 export type CallerPerson = components['schemas']['CallerPerson'];
+export type CandidateList = components['schemas']['CandidateList'];
+export type CandidateVerdict = components['schemas']['CandidateVerdict'];
 export type Cap = components['schemas']['Cap'];
 export type ChangeCollectionRequest = components['schemas']['ChangeCollectionRequest'];
 export type ChangeItemsRequest = components['schemas']['ChangeItemsRequest'];
@@ -7327,6 +7531,12 @@ export type CollectorMapping = components['schemas']['CollectorMapping'];
 export type CollectorMessage = components['schemas']['CollectorMessage'];
 export type CollectorResponse = components['schemas']['CollectorResponse'];
 export type ColumnUsage = components['schemas']['ColumnUsage'];
+export type ComparedList = components['schemas']['ComparedList'];
+export type ComparedUser = components['schemas']['ComparedUser'];
+export type Comparison = components['schemas']['Comparison'];
+export type ComparisonCandidate = components['schemas']['ComparisonCandidate'];
+export type ComparisonFigure = components['schemas']['ComparisonFigure'];
+export type ComparisonReport = components['schemas']['ComparisonReport'];
 export type CompletedBackup = components['schemas']['CompletedBackup'];
 export type ConfidenceInterval = components['schemas']['ConfidenceInterval'];
 export type Consent = components['schemas']['Consent'];
@@ -7411,7 +7621,9 @@ export type JobProgress = components['schemas']['JobProgress'];
 export type JobState = components['schemas']['JobState'];
 export type JoinToken = components['schemas']['JoinToken'];
 export type Keyspace = components['schemas']['Keyspace'];
+export type LikeKind = components['schemas']['LikeKind'];
 export type ListCollectionsResponse = components['schemas']['ListCollectionsResponse'];
+export type ListComparedUsersResponse = components['schemas']['ListComparedUsersResponse'];
 export type ListExperimentsResponse = components['schemas']['ListExperimentsResponse'];
 export type ListImportsResponse = components['schemas']['ListImportsResponse'];
 export type ListImpressions = components['schemas']['ListImpressions'];
@@ -7511,6 +7723,7 @@ export type Shard = components['schemas']['Shard'];
 export type ShardSplit = components['schemas']['ShardSplit'];
 export type SplitProgressStep = components['schemas']['SplitProgressStep'];
 export type StageTime = components['schemas']['StageTime'];
+export type StartComparisonRequest = components['schemas']['StartComparisonRequest'];
 export type StartExperimentRequest = components['schemas']['StartExperimentRequest'];
 export type StartModelUploadRequest = components['schemas']['StartModelUploadRequest'];
 export type StartStudyRequest = components['schemas']['StartStudyRequest'];
@@ -8039,6 +8252,43 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["Collection"];
+        };
+      };
+    };
+  };
+  start_comparison: {
+    parameters: {
+      query?: never;
+      header?: never;
+      path?: never;
+      cookie?: never;
+    };
+    requestBody: {
+      content: {
+        /**
+         * @example {
+         *       "candidates": [
+         *         {
+         *           "name": "heavy likes",
+         *           "weights": {
+         *             "like": 4
+         *           }
+         *         },
+         *         {}
+         *       ]
+         *     }
+         */
+        "application/json": components["schemas"]["StartComparisonRequest"];
+      };
+    };
+    responses: {
+      /** @description The queued job */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Job"];
         };
       };
     };
@@ -9624,6 +9874,36 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["Job"];
+        };
+      };
+    };
+  };
+  list_compared_users: {
+    parameters: {
+      query?: {
+        /** @description Maximum number of entries in the page */
+        limit?: number;
+        /** @description `next_cursor` from the previous page, on any node */
+        cursor?: string;
+        /** @description Whether the page has pseudonyms instead of user ids. Default: false */
+        pseudonymous?: boolean;
+      };
+      header?: never;
+      path: {
+        /** @description Id of the job */
+        job: number;
+      };
+      cookie?: never;
+    };
+    requestBody?: never;
+    responses: {
+      /** @description A page of users with their lists */
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ListComparedUsersResponse"];
         };
       };
     };

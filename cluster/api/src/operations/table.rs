@@ -14,6 +14,7 @@ use crate::audience::{AudienceResponse, EligibilityCheckUsers};
 use crate::cluster::{ChangePlacementRequest, ChangePlacementResponse, Cluster, FinalizeUpgradeResponse};
 use crate::collections::{ChangeCollectionRequest, Collection, CreateCollectionRequest, ListCollectionsResponse};
 use crate::collector::{BrowserSdkSettings, CollectorBatch, CollectorMessage, CollectorResponse};
+use crate::comparisons::{ListComparedUsersResponse, StartComparisonRequest};
 use crate::data_quality::DataQualityReport;
 use crate::document::OpenApi;
 use crate::empty::Empty;
@@ -923,6 +924,31 @@ operations! {
                 .returns::<ExamplePage>("Groups of candidates with their features and labels")
                 .error(NotFound, NO_SUCH_JOB)
                 .error(Conflict, "The job has not succeeded, did not keep its examples, or no longer has them"),
+        }
+        /// Queues a job that compares candidates on the same held-out events.
+        StartComparison {
+            name: "start_comparison",
+            permission: write(&[Train]).audit_admin(),
+            rpcs: ["StartComparison"],
+            StartComparison: post("/v1/comparisons", "start_comparison")
+                .summary("Compare candidates offline")
+                .description("The job leaves no version and changes no schema. Its `comparison` gets the report.")
+                .body::<StartComparisonRequest>()
+                .returns::<Job>("The queued job")
+                .error(Conflict, "A version or an event type does not exist, or an upgrade is not finalized"),
+        }
+        /// Reads the lists that a comparison's candidates gave single users.
+        ListComparedUsers {
+            name: "list_compared_users",
+            permission: read(&[Train, Operate, PersonalData]).audit_personal(),
+            rpcs: ["ListComparedUsers"],
+            ListComparedUsers: get("/v1/jobs/{job}/compared-users", "list_compared_users")
+                .summary("List a comparison's users, those whose lists changed most first")
+                .with_page_parameters::<DEFAULT_PAGE_LIMIT>()
+                .query::<bool>("pseudonymous", "Whether the page has pseudonyms instead of user ids. Default: false")
+                .returns::<ListComparedUsersResponse>("A page of users with their lists")
+                .error(NotFound, NO_SUCH_JOB)
+                .error(Conflict, "The job is no comparison, has not succeeded, or no longer has the lists"),
         }
         /// Cancels a queued or running job.
         CancelJob {

@@ -56,6 +56,8 @@ pub enum Feature {
     SimilarityBeyondChance,
     /// A collection has text encoders, and its items have their embeddings.
     TextEncoders,
+    /// A job can compare candidates.
+    Comparisons,
 }
 
 impl Feature {
@@ -83,6 +85,7 @@ impl Feature {
             | Feature::GoalCounts
             | Feature::SimilarityBeyondChance
             | Feature::TextEncoders
+            | Feature::Comparisons
             | Feature::RevenueByCurrency
             | Feature::MergedEnrollments
             | Feature::SaleReports

@@ -4,7 +4,7 @@ use crate::customer::{Customer, DAY_MS, LATEST_EVENT_MS, click_events, order_eve
 use crate::support::{ALL_SLOTS, user_id, user_shard};
 use docent_feedback::popularity_counts::{TimedFeedback, UserSignals};
 use docent_feedback::purchases::purchased_items;
-use docent_feedback::training::{ItemNaming, scan_training_users};
+use docent_feedback::training::{EventSelection, ItemNaming, scan_training_users};
 use docent_types::event::Event;
 use docent_types::goal::EventTypeRoles;
 use docent_types::schema::{EventType, FeedbackKind, HidePolicy};
@@ -143,7 +143,7 @@ fn two_orders_of_one_session_are_not_bought_together() {
             &customer.state,
             ALL_SLOTS,
             &customer.schema,
-            LATEST_EVENT_MS,
+            EventSelection::until(LATEST_EVENT_MS),
             naming,
             &mut |user| {
                 assert_eq!(user.user_id, user_id(0));

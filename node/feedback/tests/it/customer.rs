@@ -6,7 +6,7 @@ use docent_feedback::experiments::{CountContext, count_experiment};
 use docent_feedback::history::read_history;
 use docent_feedback::popularity_counts::{TimedFeedback, UserSignals};
 use docent_feedback::results::ResultCounter;
-use docent_feedback::training::{ItemNaming, scan_training_users, training_user};
+use docent_feedback::training::{EventSelection, ItemNaming, scan_training_users, training_user};
 use docent_feedback::{EventInterpretation, UserHistoryView};
 use docent_placement::hash::fingerprint;
 use docent_placement::{ExperimentHasher, OriginTag};
@@ -191,14 +191,30 @@ impl Customer {
             product_id: &|item| Some(product_of(item)),
             item_number: &mut |item| Ok(product_number(item)),
         };
-        scan_training_users(&user_shard(), &self.state, ALL_SLOTS, &self.schema, LATEST_EVENT_MS, naming, &mut visit)
-            .unwrap();
+        scan_training_users(
+            &user_shard(),
+            &self.state,
+            ALL_SLOTS,
+            &self.schema,
+            EventSelection::until(LATEST_EVENT_MS),
+            naming,
+            &mut visit,
+        )
+        .unwrap();
         let naming = ItemNaming {
             product_id: &|item| Some(product_of(item)),
             item_number: &mut |item| Ok(product_number(item)),
         };
         assert_eq!(
-            training_user(&user_shard(), &self.state, &user_id(0), &self.schema, LATEST_EVENT_MS, naming).unwrap(),
+            training_user(
+                &user_shard(),
+                &self.state,
+                &user_id(0),
+                &self.schema,
+                EventSelection::until(LATEST_EVENT_MS),
+                naming
+            )
+            .unwrap(),
             scanned
         );
 

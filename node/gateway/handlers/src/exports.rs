@@ -1,8 +1,10 @@
 //! Exports stored data as streams of pages, with the ids in the form that the caller may see.
 
+mod compared_users;
 mod events;
 mod examples;
 
+pub use compared_users::ExportedComparedUsers;
 pub use examples::ExportedExamples;
 
 use crate::personal_data::{PersonalPage, without_identifiers};

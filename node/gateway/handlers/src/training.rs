@@ -1,5 +1,6 @@
-//! Lists, starts and removes training jobs, schedules and studies.
+//! Lists, starts and removes training jobs, comparisons, schedules and studies.
 
+mod comparisons;
 mod convert;
 mod encoder;
 mod model_uploads;

@@ -538,6 +538,24 @@ impl Docent for GrpcService {
         to_grpc_response(self.gateway.training().start_training(settings).await, |job| (&job).into())
     }
 
+    async fn start_comparison(&self, request: v1::StartComparisonRequest) -> GrpcResult<v1::Job> {
+        to_grpc_response(self.gateway.training().start_comparison(request.into()).await, |job| (&job).into())
+    }
+
+    async fn list_compared_users(
+        &self,
+        request: v1::ListComparedUsersRequest,
+    ) -> GrpcResult<v1::ListComparedUsersResponse> {
+        let v1::ListComparedUsersRequest { job, limit, cursor, pseudonymous } = request;
+        let gateway = self.gateway.with_pseudonyms(pseudonymous);
+        let result = gateway.exports().list_compared_users(job, convert::decode_page_request(limit, cursor)).await;
+        to_grpc_response(result, |exported| v1::ListComparedUsersResponse {
+            users: exported.page.entries.into_iter().map(Into::into).collect(),
+            omitted_users: exported.omitted_users,
+            next_cursor: exported.page.next_cursor.unwrap_or_default(),
+        })
+    }
+
     async fn list_jobs(&self, request: v1::ListJobsRequest) -> GrpcResult<v1::ListJobsResponse> {
         let v1::ListJobsRequest { limit, cursor } = request;
         let result = self.gateway.training().list_jobs(convert::decode_page_request(limit, cursor)).await;

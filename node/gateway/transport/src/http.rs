@@ -12,6 +12,7 @@
 //! | `data`, `orders` | handlers for events, users, items and orders |
 //! | `collector` | handlers for Segment's and RudderStack's SDKs |
 //! | `collections` | handlers that create, describe and drop collections |
+//! | `comparisons` | handlers for offline comparisons |
 //! | `listing` | handlers for pages of items, users and jobs |
 //! | `imports` | handlers for imports, uploads and data quality |
 //! | `model_uploads` | handlers that import item vectors and rankers, or set the text encoder |
@@ -26,6 +27,7 @@ mod audience;
 pub mod body;
 mod collections;
 mod collector;
+mod comparisons;
 mod data;
 pub mod error;
 mod examples;
@@ -239,6 +241,8 @@ fn handler(route: Route) -> RouteHandler {
         Route::GetJobs => with_metadata_age(boxed(listing::jobs)),
         Route::GetJob => with_metadata_age(boxed(admin::job)),
         Route::ExportExamples => boxed(examples::export),
+        Route::StartComparison => boxed(comparisons::start),
+        Route::ListComparedUsers => boxed(comparisons::list_users),
         Route::StartTraining => boxed(admin::start_training),
         Route::CancelJob => boxed(admin::cancel_job),
         Route::GetJoinTokens => boxed(join_tokens::list),

@@ -59,6 +59,11 @@ impl ProductHistory {
     }
 }
 
+/// Merges a user's feedback on variants into the feedback on their products.
+pub fn product_feedback(feedback: &UserFeedback, product_id: impl Fn(&ItemId) -> ItemId) -> UserFeedback {
+    ProductHistory::new(feedback, product_id).feedback
+}
+
 /// Returns the interactions with each product, newest first.
 fn group_by_product(
     interactions: &[Interaction],

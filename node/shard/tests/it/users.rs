@@ -5,7 +5,7 @@ use crate::model::{Model, ModelUser, any_command, erase};
 use crate::support::{
     ALL_SLOTS, any_event, apply_users, event, event_counts_by_item, hasher, item_id, user_id, user_shard,
 };
-use docent_feedback::training::{ItemNaming, PositivePair, scan_training_users, training_user};
+use docent_feedback::training::{EventSelection, ItemNaming, PositivePair, scan_training_users, training_user};
 use docent_feedback::{EventInterpretation, Interaction, UserHistoryView};
 use docent_placement::hash::{fingerprint, user_revision};
 use docent_shard::layout::key;
@@ -24,6 +24,7 @@ use std::ops::ControlFlow;
 /// The slot, id and positives of each user in the training input.
 type Training = Vec<(Slot, UserId, Vec<Interaction>)>;
 
+const ALL_EVENTS: EventSelection = EventSelection::until(i64::MAX);
 /// At this time, purchases hide their items only if their timestamp is above 4 ms.
 const NOW_MS: i64 = 90 * 86_400_000 + 4;
 
@@ -50,7 +51,7 @@ fn training(state: &InMemoryView) -> Training {
     };
     let schema = Schema::default();
     let naming = ItemNaming { product_id: &|_| None, item_number };
-    let visited = scan_training_users(&user_shard(), state, ALL_SLOTS, &schema, i64::MAX, naming, &mut |user| {
+    let visited = scan_training_users(&user_shard(), state, ALL_SLOTS, &schema, ALL_EVENTS, naming, &mut |user| {
         assert!(user.positives.is_sorted_by(|a, b| a.item < b.item));
         users.push(user);
         Ok(ControlFlow::Continue(()))
@@ -58,7 +59,7 @@ fn training(state: &InMemoryView) -> Training {
     assert_eq!(visited, Ok(()));
     for id in (0..5).map(user_id) {
         let naming = ItemNaming { product_id: &|_| None, item_number };
-        let read_individually = training_user(&user_shard(), state, &id, &schema, i64::MAX, naming).unwrap();
+        let read_individually = training_user(&user_shard(), state, &id, &schema, ALL_EVENTS, naming).unwrap();
         assert_eq!(read_individually.as_ref(), users.iter().find(|user| user.user_id == id));
     }
     let mut training = Vec::new();
@@ -394,7 +395,7 @@ fn the_training_input_keeps_the_type_session_and_context_of_every_event() {
     let schema = Schema::default();
     let item_number = &mut |item: &str| Ok(u32::from(item != item_id(1).as_str()));
     let naming = ItemNaming { product_id: &|_| None, item_number };
-    let user = training_user(&user_shard(), &state, &user_id(0), &schema, i64::MAX, naming).unwrap().unwrap();
+    let user = training_user(&user_shard(), &state, &user_id(0), &schema, ALL_EVENTS, naming).unwrap().unwrap();
     let [purchase, second_view] = [0, 1].map(|item| user.positives[item].details);
     let [first_view] = user.side_features.repeated_events[..] else { panic!("{user:?}") };
 

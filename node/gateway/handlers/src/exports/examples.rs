@@ -8,9 +8,7 @@ use docent_gateway::routing::concurrent::try_join_all;
 use docent_proto::internal::ServiceId;
 use docent_runtime::Deadline;
 use docent_types::metadata::JobState;
-use docent_types::ranker_examples::{
-    EXAMPLE_PAGE_BYTES, ExampleGroup, ExamplePage, ExamplePageRequest, KEPT_EXAMPLES_HOURS,
-};
+use docent_types::ranker_examples::{EXAMPLE_PAGE_BYTES, ExamplePage, ExamplePageRequest, KEPT_EXAMPLES_HOURS};
 use docent_types::user::User;
 use docent_types::{Error, ErrorKind, NodeId, Result, UserId, codec};
 use futures::StreamExt;
@@ -45,7 +43,8 @@ impl<'a> ExportHandlers<'a> {
             self.gateway.memory_budget().reserve(PAGE_MEMORY_BYTES, deadline).await?.hold_until_response_is_sent();
 
             let mut page = self.find_example_page(request, deadline).await?;
-            let exportable = self.exportable_users(&page.groups, deadline).await?;
+            let exportable =
+                self.exportable_users(page.groups.iter().map(|group| &group.user_id).collect(), deadline).await?;
             let stored_count = page.groups.len();
             page.groups.retain(|group| exportable.contains(&group.user_id));
             let mut ids = self.gateway.id_translator();
@@ -111,9 +110,12 @@ impl<'a> ExportHandlers<'a> {
         codec::decode("a page of examples", &deadline.run_with_timeout("a node", call).await?)
     }
 
-    /// Reads the groups' users from their shards' leaders, so that every acknowledged opt-out and erasure applies.
-    async fn exportable_users(self, groups: &[ExampleGroup], deadline: Deadline) -> Result<BTreeSet<UserId>> {
-        let user_ids: BTreeSet<&UserId> = groups.iter().map(|group| &group.user_id).collect();
+    /// Reads users from their shards' leaders, so that every acknowledged opt-out and erasure applies.
+    pub(super) async fn exportable_users(
+        self,
+        user_ids: BTreeSet<&UserId>,
+        deadline: Deadline,
+    ) -> Result<BTreeSet<UserId>> {
         let access = UserAccess::new(self.gateway);
         let reads = try_join_all(user_ids.into_iter().map(|user_id| access.read_user(user_id, deadline)));
         Ok(reads.await?.into_iter().flatten().filter(is_exportable).map(|user| user.user_id).collect())

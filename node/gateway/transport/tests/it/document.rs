@@ -225,6 +225,7 @@ fn settings_of_a_job() -> TrainSettings {
 pub(crate) fn job() -> TrainingJob {
     TrainingJob {
         is_daily: false,
+        comparison: None,
         id: 7,
         state: JobState::Running,
         settings: settings_of_a_job(),

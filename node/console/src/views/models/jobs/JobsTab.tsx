@@ -59,7 +59,7 @@ function JobResult({ job }: { job: Job }) {
   if (job.version != null) {
     return `Version ${job.version}`;
   }
-  const note = job.waiting_reason ?? job.error;
+  const note = job.waiting_reason ?? job.error ?? job.comparison?.report?.summary;
   return (
     <div className="table-note stack tight">
       {job.state === "running" && <ProgressBar label={`Progress of job ${job.id}`} share={job.progress?.share ?? 0} />}

@@ -539,9 +539,14 @@ impl PopularityIndex {
 
     /// Returns the first `n` ids in `slots` after `after`, or from the start, in ascending order.
     pub(crate) fn ids_after(&self, slots: SlotSet, after: Option<&ItemId>, n: usize) -> Vec<ItemId> {
-        let start = after.map_or(Bound::Unbounded, |id| Bound::Excluded(PrefixedItemId::from(id)));
-        let in_slots = self.ids.range((start, Bound::Unbounded)).filter(|(_, slot)| slots.contains(**slot));
-        in_slots.take(n).map(|(key, _)| key.id.clone()).collect()
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let in_slots = self.ids_from(start).filter(|(_, slot)| slots.contains(*slot));
+        in_slots.take(n).map(|(id, _)| id.clone()).collect()
+    }
+
+    /// Iterates over the ids from `start` on with their slots, in ascending order.
+    pub(crate) fn ids_from(&self, start: Bound<&ItemId>) -> impl Iterator<Item = (&ItemId, Slot)> + use<'_> {
+        self.ids.range((start.map(PrefixedItemId::from), Bound::Unbounded)).map(|(key, slot)| (&key.id, *slot))
     }
 
     /// Sets the time, in milliseconds since the Unix epoch, at which windows end and by which likes decay.

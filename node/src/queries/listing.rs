@@ -8,8 +8,8 @@ use docent_proto::internal::shard::{FindItemsRequest, ListRequest, ShardResponse
 use docent_runtime::{BlockingExecutor, Deadline};
 use docent_serving::titles::TitleSearchPermit;
 use docent_shard::items::state_machine::scan_items;
-use docent_shard::reads::listing::{self, ListScope, PrefixScope};
-use docent_types::listing::TitlePage;
+use docent_shard::reads::listing::{self, ListScope};
+use docent_types::listing::{PrefixPage, TitlePage};
 use docent_types::{Error, ErrorKind, ItemId, Result};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -62,12 +62,24 @@ pub(crate) async fn find_items(
     deadline: Deadline,
 ) -> Result<ShardResponse> {
     let (replica, items) = replicas.item_replica(request.shard)?;
-    let slots = replica.slots;
+    // Behind the barrier, the item table has been told of every acknowledged write.
     read_blocking_at_leader(&replica, threads, deadline, move |view| {
-        let FindItemsRequest { prefix, first_id, budget, .. } = &request;
-        let mut page = listing::find_items(view, PrefixScope { slots, prefix, first_id, budget: *budget })?;
-        for state in &mut page.items {
-            state.events = items.serving.table().event_count(&state.item.item_id);
+        let FindItemsRequest { prefix, first_id, mut budget, .. } = request;
+        // The id after those of the page tells where the next page starts.
+        let ids = items.serving.ids_with_prefix(&prefix, ItemId::new(first_id)?, budget.entries + 1)?;
+        let max_entries = budget.entries;
+        let mut page = PrefixPage::default();
+        for (position, id) in ids.into_iter().enumerate() {
+            if position == max_entries || budget.is_exhausted() {
+                page.next_id = Some(id.to_string());
+                break;
+            }
+            // The item may have been created after the view was taken.
+            if let Some(mut state) = items.machine.item(view, &id)? {
+                state.events = items.serving.table().event_count(&id);
+                budget.charge(&state);
+                page.items.push(state);
+            }
         }
         Ok(ShardResponse::FoundItems(page))
     })

@@ -3,6 +3,7 @@
 use super::layout::SlotSourceId;
 use super::{ItemTable, loading_counts_error};
 use crate::index::ModelIndex;
+use crate::popularity::ItemStatus;
 use crate::popularity::exposure_report::ExposureScan;
 use crate::products::{ProductDirectory, ShardProductAssignments};
 use crate::slot_set::SlotSet;
@@ -12,6 +13,7 @@ use docent_shard::{ApplyEffects, StateView};
 use docent_types::burst::SuspectedBurst;
 use docent_types::{Error, ErrorKind, ItemId, Result, SlotRange};
 use parking_lot::{Mutex, MutexGuard};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -19,6 +21,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 const MAX_COUNT_FETCH_ROUNDS: u32 = 100;
 /// Takes the place of the number of rounds once every user shard has responded in one of them.
 const COMPLETE_COUNTS: u32 = u32::MAX;
+/// A search by prefix lets writes proceed after reading this many ids, most of which may be those of deleted items.
+const IDS_PER_LOCK: usize = 2_048;
 
 /// Passes a replica's changes to the table that it shares with the node's other item replicas, and reads its own items
 /// from there. After it is dropped, [`ItemTable::release_closed_shards`] removes them.
@@ -167,6 +171,33 @@ impl ItemShardHandle {
     /// Returns true if an item id belongs to this shard.
     pub fn owns(&self, id: &str) -> bool {
         self.slots.contains(self.table.hasher.slot(id))
+    }
+
+    /// Returns the first `n` ids from `first_id` on that start with `prefix`, in ascending order. They include stubs and
+    /// items that are taken down. Fails with `Unavailable` unless the shard [is loaded](Self::is_loaded).
+    pub fn ids_with_prefix(&self, prefix: &str, first_id: ItemId, n: usize) -> Result<Vec<ItemId>> {
+        let source_id = self.source_id()?;
+        let mut ids = Vec::new();
+        let mut next_id = Some(first_id);
+        while let Some(start) = next_id.take() {
+            let popularity = self.table.popularity();
+            for (read_count, (id, slot)) in popularity.ids_from(Bound::Included(&start)).enumerate() {
+                if ids.len() == n || !id.as_str().starts_with(prefix) {
+                    break;
+                }
+                if read_count == IDS_PER_LOCK {
+                    next_id = Some(id.clone());
+                    break;
+                }
+                if self.slots.contains(slot)
+                    && matches!(popularity.status(id), ItemStatus::Visible | ItemStatus::Hidden)
+                {
+                    ids.push(id.clone());
+                }
+            }
+        }
+        self.check_source(source_id)?;
+        Ok(ids)
     }
 
     /// Returns the index of the items' titles.

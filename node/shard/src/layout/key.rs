@@ -359,13 +359,6 @@ pub(crate) fn append_id(mut key: Vec<u8>, id: &str) -> Vec<u8> {
     key
 }
 
-/// Appends the bytes with which the keys of all ids that start with `id_prefix` continue.
-pub(crate) fn append_id_prefix(key: Vec<u8>, id_prefix: &str) -> Vec<u8> {
-    let mut key = append_id(key, id_prefix);
-    key.truncate(key.len() - ID_TERMINATOR.len());
-    key
-}
-
 /// Splits a key's suffix into the unescaped id and the bytes after its terminator.
 ///
 /// # Errors

@@ -9,11 +9,10 @@ use crate::users::state_machine::UserShard;
 use docent_types::event_record::EventRecord;
 use docent_types::item::ItemState;
 use docent_types::listing::{
-    ListPosition, MAX_SAMPLED_EVENTS_PER_USER, PageBudget, PrefixPage, SampledEvent, ShardPage, UserEventSample,
+    ListPosition, MAX_SAMPLED_EVENTS_PER_USER, PageBudget, SampledEvent, ShardPage, UserEventSample,
 };
 use docent_types::user::User;
-use docent_types::{Keyspace, Result, Slot, SlotRange, UserId};
-use std::collections::BTreeMap;
+use docent_types::{Keyspace, Result, Slot, UserId};
 use std::ops::ControlFlow;
 
 /// After this many consecutive records of other kinds, a scan seeks past the rest of them. A seek costs about as much
@@ -74,58 +73,6 @@ pub fn list_users(shard: &UserShard, view: &dyn StateView, scope: ListScope<'_>)
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(shard_page(users, stopped_at, scope.end_slot))
-}
-
-/// The part of a listing by prefix that one shard is asked for.
-#[derive(Clone, Copy, Debug)]
-pub struct PrefixScope<'a> {
-    /// The shard's slots.
-    pub slots: SlotRange,
-    pub prefix: &'a str,
-    /// The smallest id to return, which starts with `prefix`.
-    pub first_id: &'a str,
-    pub budget: PageBudget,
-}
-
-/// Returns the first items whose ids have a prefix. Their `events` counts are zero.
-///
-/// Keys are sorted by id only within a slot, so this seeks once in every slot. It reads on in a slot only while the ids
-/// are among the smallest so far, so the cost depends on the size of the page and not on that of the catalog.
-pub fn find_items(view: &dyn StateView, scope: PrefixScope<'_>) -> Result<PrefixPage> {
-    // The id after those of the page tells where the next page starts.
-    let max_ids = scope.budget.entries + 1;
-    let mut keys_by_id: BTreeMap<String, Vec<u8>> = BTreeMap::new();
-    for slot in scope.slots.first..scope.slots.end {
-        let slot_prefix = key::prefix(Slot(slot), RecordKind::Item);
-        let start_key = key::append_id(slot_prefix.clone(), scope.first_id);
-        let end_key = key::successor(&key::append_id_prefix(slot_prefix.clone(), scope.prefix));
-        view.scan(&start_key, end_key.as_deref(), &mut |record_key, _| {
-            let (id, _) = key::split_id(&record_key[slot_prefix.len()..])?;
-            if keys_by_id.len() == max_ids {
-                if keys_by_id.last_key_value().is_some_and(|(largest_id, _)| **largest_id < *id) {
-                    return Ok(ControlFlow::Break(()));
-                }
-                keys_by_id.pop_last();
-            }
-            keys_by_id.insert(id.into_owned(), record_key.to_vec());
-            Ok(ControlFlow::Continue(()))
-        })?;
-    }
-
-    let mut budget = scope.budget;
-    let mut page = PrefixPage::default();
-    for (id, record_key) in keys_by_id {
-        if budget.is_exhausted() {
-            page.next_id = Some(id);
-            break;
-        }
-        if let Some(value) = view.get(&record_key)? {
-            let item = to_item_state(decode("item", &value)?);
-            budget.charge(&item);
-            page.items.push(item);
-        }
-    }
-    Ok(page)
 }
 
 /// Returns a page of the users who have events, each with some of them. A page may end in the middle of a user's

@@ -3,7 +3,7 @@
 use crate::model::erase;
 use crate::support::{apply_items, apply_users, event, hasher, item_id, user_id, user_shard};
 use bytes::Bytes;
-use docent_shard::reads::listing::{ListScope, PrefixScope, find_items, list_items, list_users};
+use docent_shard::reads::listing::{ListScope, list_items, list_users};
 use docent_shard::state::view::ScanVisitor;
 use docent_shard::{InMemoryView, StateView};
 use docent_types::command::{ItemCommand, UserCommand};
@@ -12,7 +12,7 @@ use docent_types::item::{Item, ItemState};
 use docent_types::listing::{ListPosition, PAGE_BYTES, PageBudget, ShardPage};
 use docent_types::merge::{MergeLink, MergeStep};
 use docent_types::user::User;
-use docent_types::{EventId, ItemId, Result, SLOTS, SlotRange, UserId};
+use docent_types::{EventId, ItemId, Result, SLOTS, UserId};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn item_page(view: &dyn StateView, from: &ListPosition, entries: usize, bytes: usize) -> ShardPage<ItemState> {
@@ -136,17 +136,4 @@ fn erased_users_and_aliases_are_not_listed() {
     let users = first_user_page(&state, 10).entries;
     assert_eq!(users.iter().map(|user| user.user_id.clone()).collect::<Vec<UserId>>(), [user_id(1)]);
     assert_eq!(users[0].merged, [user_id(0)]);
-}
-
-#[test]
-fn a_page_by_prefix_is_sorted_and_reads_about_one_record_for_each_slot() {
-    let mut state = InMemoryView::default();
-    apply_items(&mut state, &[ItemCommand::CreateStubs { item_ids: numbered_item_ids(30_000) }], 1);
-    let view = CountingView { state, visited: AtomicUsize::new(0) };
-    let slots = SlotRange { first: 0, end: SLOTS };
-    let budget = PageBudget { entries: 3, bytes: PAGE_BYTES };
-    let page = find_items(&view, PrefixScope { slots, prefix: "i", first_id: "i1", budget }).unwrap();
-    let ids: Vec<&str> = page.items.iter().map(|state| state.item.item_id.as_str()).collect();
-    assert_eq!((ids, page.next_id.as_deref()), (vec!["i1", "i10", "i100"], Some("i1000")));
-    assert!(view.visited.into_inner() < usize::from(SLOTS) + 200);
 }

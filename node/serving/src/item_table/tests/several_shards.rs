@@ -149,3 +149,24 @@ fn children_take_over_the_index_only_from_a_parent_that_has_its_final_state() {
         assert_eq!(top_ids(&children[0], by_popularity()).unwrap(), ids[1..11]);
     }
 }
+
+#[test]
+fn a_search_by_prefix_finds_the_shards_own_items_in_order_behind_many_deleted_ones() {
+    let table = new_table(&[]);
+    let [mut lower, _upper] = filled_halves(&table);
+    let mut deleted = Vec::from_iter((0..6_000).map(|number| format!("i20-{number}")));
+    deleted.retain(|id| lower.replica.owns(id));
+    lower.create_items(&Vec::from_iter(deleted.iter().map(String::as_str)));
+    let items_deleted = deleted.iter().map(|id| ItemId::new(id).unwrap()).collect();
+    lower.replica.apply_effects(&[ApplyEffects { items_deleted, ..ApplyEffects::default() }]);
+    let mut expected = own_ids(&lower);
+    expected.retain(|id| id.starts_with("i2"));
+    lower.replica.apply_effects(&take_down(&expected[1]));
+
+    let find = |first_id: &str, n| {
+        let ids = lower.replica.ids_with_prefix("i2", ItemId::new(first_id).unwrap(), n).unwrap();
+        Vec::from_iter(ids.iter().map(ItemId::to_string))
+    };
+    assert_eq!(find("i2", 100), expected);
+    assert_eq!(find(&expected[1], 2), expected[1..3]);
+}

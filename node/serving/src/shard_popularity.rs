@@ -11,7 +11,7 @@ mod count;
 mod products;
 
 pub use chunks::may_be_truncated;
-pub use count::CountRules;
+pub use count::{CountRules, hash_counted_schema};
 pub use products::CountedProducts;
 
 use crate::active_users::{ActiveUsers, PositionedView};
@@ -99,7 +99,7 @@ impl LatestCounts {
     /// Returns true if rereading the changed users brings the counts to `input`, and is cheaper than a full scan.
     fn can_update(&self, input: CountInput, changed: &ChangedUsers) -> bool {
         let (Some(previous), Some(baseline)) = (self.input, &self.baseline) else { return false };
-        previous.schema_revision == input.schema_revision
+        previous.schema_hash == input.schema_hash
             && previous.roles_hash == input.roles_hash
             && previous.products_generation == input.products_generation
             && previous.layout <= input.layout
@@ -159,7 +159,8 @@ impl ChangeRate {
 pub struct CountInput {
     /// The log index of the last change to a user.
     pub change_index: u64,
-    pub schema_revision: u64,
+    /// See [`hash_counted_schema`].
+    pub schema_hash: u64,
     /// A hash of [`CountRules::roles`].
     pub roles_hash: u64,
     /// See [`CountedProducts::generation`].

@@ -13,7 +13,7 @@ use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_runtime::threads::block_in_place_if;
 use docent_runtime::{BlockingExecutor, Clock, Deadline};
 use docent_serving::shard_popularity::{
-    CountBaseline, CountInput, CountReason, CountRules, CountedProducts, ShardPopularity,
+    CountBaseline, CountInput, CountReason, CountRules, CountedProducts, ShardPopularity, hash_counted_schema,
 };
 use docent_shard::ApplyEffects;
 use docent_types::{Error, ErrorKind, Result, UserId};
@@ -92,7 +92,7 @@ impl PopularityCounter {
         let products = self.current_products(collection, &mut budget_used_until);
         let input = CountInput {
             change_index,
-            schema_revision: schema.revision,
+            schema_hash: hash_counted_schema(&schema),
             roles_hash: hash_of(&roles),
             products_generation: products.generation,
             layout,
@@ -159,7 +159,7 @@ impl PopularityCounter {
         }
         let input = CountInput {
             change_index: users.changes.last_change_index(),
-            schema_revision: state.schema.revision,
+            schema_hash: hash_counted_schema(&state.schema),
             roles_hash: hash_of(&collection.state().event_roles()),
             products_generation: products.generation,
             layout: BucketLayout::at(self.clock.now_ms()),

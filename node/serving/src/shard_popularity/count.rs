@@ -13,9 +13,10 @@ use docent_shard::{StateView, UserShard};
 use docent_types::goal::EventTypeRoles;
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::schema::Schema;
-use docent_types::{Result, SlotRange, UserId};
+use docent_types::{Result, SlotRange, UserId, codec};
 use foldhash::fast::RandomState;
 use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 /// How events are turned into counts.
@@ -25,6 +26,37 @@ pub struct CountRules<'a> {
     pub roles: &'a EventTypeRoles,
     pub layout: BucketLayout,
     pub products: &'a CountedProducts,
+}
+
+/// Hashes the parts of a schema on which counts may depend. A change to any other part needs no full scan.
+pub fn hash_counted_schema(schema: &Schema) -> u64 {
+    let Schema {
+        types,
+        recommendations,
+        anonymity_threshold,
+        product_attribute,
+        goal,
+        guest_ids,
+        orders,
+        currency,
+        exchange_rates,
+        checkout_is_sale,
+        revision: _,
+        attributes: _,
+        features: _,
+        collector: _,
+        ancillary_items: _,
+        users_are_items: _,
+        series: _,
+        is_daily_training_off: _,
+        text_encoder: _,
+        // An event that expires is deleted, which is a change of its user.
+        default_keep_days: _,
+        has_automatic_expiry: _,
+    } = schema;
+    let meanings = (types, recommendations, anonymity_threshold, product_attribute, goal, guest_ids);
+    let sales = (orders, currency, exchange_rates, checkout_is_sale);
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(codec::encode(&(meanings, sales)))
 }
 
 impl CountRules<'_> {

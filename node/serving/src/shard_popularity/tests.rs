@@ -14,6 +14,7 @@ use docent_types::command::{EventSelector, UserCommand};
 use docent_types::event::Event;
 use docent_types::recommendation_store::{Impression, StoredRecommendation};
 use docent_types::schema::Schema;
+use docent_types::schema::attribute::AttributeType;
 use docent_types::user::Consent;
 use docent_types::{EventId, ItemId, SLOTS};
 
@@ -127,7 +128,7 @@ impl TestShard {
         CountInput {
             roles_hash: 0,
             change_index: self.log_index,
-            schema_revision: self.schema.revision,
+            schema_hash: hash_counted_schema(&self.schema),
             products_generation: 0,
             layout: BucketLayout::at(self.now_ms),
         }
@@ -218,6 +219,21 @@ fn a_full_scan_follows_whenever_an_update_could_be_wrong_or_slower() {
         shard.like(user(number));
     }
     assert_eq!(shard.count(), CountMethod::FullScan, "after most users changed");
+}
+
+#[test]
+fn a_change_of_the_schema_costs_a_full_scan_only_if_events_mean_something_else() {
+    let mut shard = TestShard::counted();
+    let schema = Arc::make_mut(&mut shard.schema);
+    schema.revision += 1;
+    schema.attributes.items.insert("price".to_owned(), AttributeType::Number);
+    shard.like(user(0));
+    assert_eq!(shard.count(), CountMethod::Update);
+
+    let schema = Arc::make_mut(&mut shard.schema);
+    schema.revision += 1;
+    schema.types.get_mut("like").unwrap().counts_as_popular = false;
+    assert_eq!(shard.count(), CountMethod::FullScan);
 }
 
 #[test]

@@ -9,9 +9,9 @@ use crate::layout::record::{ErasedRecord, UserRecord, corruption_error, decode, 
 use crate::lifecycle::digest::ContentHashChain;
 use crate::lifecycle::restore::{self, read_frame, write_frame};
 use crate::state::view::{StateView, Transaction};
-use crate::users::erasure;
 use crate::users::listed_blocks::add_blocks;
 use crate::users::state_machine::UserShard;
+use crate::users::{erasure, replaced_events};
 use bytes::Bytes;
 use docent_types::backup::{BackupRecords, ErasureListEntry, RestoreId};
 use docent_types::command::{RestoreChunk, RestoreOutcome, UnfilteredDigest};
@@ -234,6 +234,7 @@ pub(crate) fn put_restored_record(tx: &mut Transaction<'_>, key: &[u8], value: &
         RecordKind::ImportedErasureKeys => {
             add_imported_hash_keys(tx, decode("list of erasure hash keys", value)?)?;
         }
+        RecordKind::ReplacedEvent => replaced_events::put_restored_states(tx, key, value)?,
         _ => tx.put(key.to_vec(), Bytes::copy_from_slice(value)),
     }
     Ok(())

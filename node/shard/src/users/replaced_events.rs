@@ -2,6 +2,7 @@
 //!
 //! The key of a record has the user and the event's id. Its value has the earlier states, oldest first, each with the
 //! import that ended it. A write without an import forgets them, because no undo may take it back.
+//! The record's slot is among the [slots](crate::writes::import_slots) of each of these imports.
 
 use crate::ApplyEffects;
 use crate::events::Placement;
@@ -11,13 +12,14 @@ use crate::layout::record::{decode, encode};
 use crate::state::view::{StateView, Transaction};
 use crate::users::orders::settled_number;
 use crate::users::state_machine::UserShard;
+use crate::writes::import_slots;
 use docent_types::codec::encoded_len;
 use docent_types::command::UserOutcome;
 use docent_types::event::Event;
 use docent_types::event_record::{EventRecord, EventSequence};
 use docent_types::merge::MergeLink;
 use docent_types::order::{ReplacedEvent, RestoredOrders};
-use docent_types::{Result, Slot, SlotRange, UserId};
+use docent_types::{Keyspace, Result, Slot, SlotRange, UserId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
@@ -43,6 +45,20 @@ fn read_states(view: &dyn StateView, prefix: &[u8]) -> Result<Vec<States>> {
 /// Returns true if a record of a backup is well formed.
 pub(crate) fn is_valid_record(value: &[u8]) -> bool {
     decode::<States>("replaced event", value).is_ok_and(|states| !states.is_empty())
+}
+
+/// Stores the record of a backup.
+pub(crate) fn put_restored_states(tx: &mut Transaction<'_>, states_key: &[u8], value: &[u8]) -> Result<()> {
+    put_states(tx, states_key.to_vec(), &decode("replaced event", value)?)
+}
+
+fn put_states(tx: &mut Transaction<'_>, states_key: Vec<u8>, states: &States) -> Result<()> {
+    let slot = key::parse(&states_key).ok_or_else(key::malformed_key)?.slot;
+    for state in states {
+        import_slots::mark(tx, Keyspace::Users, state.import, slot)?;
+    }
+    tx.put(states_key, encode(states));
+    Ok(())
 }
 
 /// The import that is being undone, and those that have been.
@@ -93,7 +109,7 @@ impl UserShard {
         if states.last().is_none_or(|last| last.import != state.import) && !states.contains(&state) {
             states.push(state);
             states.drain(..states.len().saturating_sub(MAX_STATES));
-            tx.put(states_key, encode(&states));
+            put_states(tx, states_key, &states)?;
         }
         Ok(())
     }
@@ -165,7 +181,8 @@ impl UserShard {
         let mut progress = RestoredOrders::default();
         let mut users_changed = Vec::new();
         let mut read_count = 0;
-        for slot in slots.first..slots.end {
+        let written = import_slots::read(tx, Keyspace::Users, undo.import)?;
+        for slot in (slots.first..slots.end).filter(|slot| written.contains(Slot(*slot))) {
             if read_count >= MAX_READ_RECORDS {
                 progress.next_slot = Some(slot);
                 break;
@@ -241,7 +258,7 @@ impl UserShard {
             if !undo.is_dry_run && kept.is_empty() {
                 tx.delete(self.states_key(user_id, event_id));
             } else if !undo.is_dry_run {
-                tx.put(self.states_key(user_id, event_id), encode(&kept));
+                put_states(tx, self.states_key(user_id, event_id), &kept)?;
             }
         }
         Ok(restored)

@@ -10,14 +10,15 @@ use docent_shard::lifecycle::digest::compute_digest;
 use docent_shard::lifecycle::restore::{StoredRestoreStatus, read_backup_page, read_lineage, restore_status};
 use docent_shard::reads::export::export_events;
 use docent_shard::{InMemoryView, ShardDigest, StateView, Transaction, UserShard, WriteBatch};
-use docent_types::Keyspace;
 use docent_types::command::{
-    ItemCommand, ItemOutcome, RestoreChunk, RestoreEnd, RestoreOutcome, UserCommand, UserOutcome,
+    EventSelector, ItemCommand, ItemOutcome, RestoreChunk, RestoreEnd, RestoreOutcome, UserCommand, UserOutcome,
 };
 use docent_types::event_source::BrowserMark;
 use docent_types::import::{ItemUpdate, UpdateOptions};
 use docent_types::item::{Item, ItemChange};
+use docent_types::order::{Extent, Line, Order, OrderTime};
 use docent_types::user::{Consent, UserProfile};
+use docent_types::{EventId, Keyspace};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -125,6 +126,31 @@ fn an_event_from_a_browser_is_still_marked_after_a_restore() {
     let mut stored = export_events(&state, ALL_SLOTS, None, 1 << 20).unwrap().events.remove(0).event;
     stored.present_source();
     assert_eq!(stored.context["docent.source"], "browser");
+}
+
+#[test]
+fn a_line_that_an_import_has_only_removed_is_found_by_its_undo_also_after_a_restore() {
+    let order = |import, items: &[u8]| {
+        let lines =
+            items.iter().map(|&item| Line::new(EventId::new(format!("ol~{item}")).unwrap(), item_id(item), None));
+        let order = Order::new(user_id(1), Some("first".to_owned()), OrderTime::Exact(1), Extent::WholeWithImport);
+        UserCommand::WriteOrders(vec![Order { import: Some(import), lines: lines.collect(), ..order }])
+    };
+    let mut source = InMemoryView::default();
+    apply_users(&mut source, 1, &[order(1, &[1, 2]), order(2, &[1])], 1);
+    // No event has the second import's number after this.
+    let deletion =
+        UserCommand::DeleteEvents { user_id: user_id(1), events: EventSelector::Item(item_id(1)), reason: None };
+    apply_user_command(&mut source, 3, deletion);
+
+    let backup = pages(&source, 1 << 20);
+    let copy = restored(&backup, end(BACKUP, backup.len(), 3, digest_state(&source)));
+    for mut state in [source, copy] {
+        let undo =
+            UserCommand::RestoreReplaced { import: 2, undone_imports: Vec::new(), slots: ALL_SLOTS, is_dry_run: false };
+        let outcome = apply_user_command(&mut state, 4, undo);
+        assert!(matches!(&outcome, UserOutcome::Restored(restored) if restored.event_count == 1), "{outcome:?}");
+    }
 }
 
 #[test]

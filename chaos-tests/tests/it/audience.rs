@@ -97,6 +97,10 @@ fn check_new_item(client: &NodeClient) {
     let users = user_ids(&audience);
     assert!(users.len() == 50 && users.iter().all(|user| user.starts_with("tea-fan-")), "{audience}");
 
+    let everybody = must(client.get("/v1/items/gyokuro/users?n=1000"));
+    let first_of_everybody = &everybody["users"].as_array().unwrap()[..50];
+    assert_eq!(audience["users"].as_array().unwrap(), first_of_everybody, "searches that end early change no score");
+
     let first_part = must(client.get("/v1/items/gyokuro/users?scan_ms=1"));
     let cursor = first_part["next_cursor"].as_str().unwrap();
     assert!(first_part["progress"].as_f64().unwrap() < 1.0, "{first_part}");

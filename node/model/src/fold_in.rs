@@ -47,7 +47,9 @@ impl FoldInSolver {
         let dim = usize::from(self.settings.dim);
         for (row, confidence) in history.iter().chain(dislikes) {
             check_shape("item row", dim, row.len())?;
-            if !(confidence.is_finite() && *confidence > 0.0) || row.iter().any(|value| !value.is_finite()) {
+            // Without an early exit, the test is vectorized.
+            let is_row_finite = row.iter().fold(true, |is_finite, value| is_finite & value.is_finite());
+            if !(confidence.is_finite() && *confidence > 0.0 && is_row_finite) {
                 return Err(ModelError::InvalidValue {
                     reason: "a history has a row that is not finite, or a confidence that is not above 0",
                 });
@@ -55,7 +57,7 @@ impl FoldInSolver {
         }
 
         let regularization = self.settings.row_regularization(history.len(), self.item_count as f64);
-        let mut equations = NormalEquations::new(dim);
+        let mut equations = NormalEquations::for_rows(dim, history.len());
         equations.reset(&self.scaled_gramian, 1.0, regularization);
         for (row, confidence) in dislikes {
             equations.observe_zero(row, *confidence);

@@ -1,7 +1,7 @@
 //! The pipeline's interface to the cluster. The gateway implements it, and keeps routing, retries, hedging and memory
 //! accounting to itself.
 
-use docent_proto::internal::shard::{ShardRequest, ShardResponse, unexpected_shard_response};
+use docent_proto::internal::shard::{BulkSearch, ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::{Clock, Deadline};
 use docent_types::collection::CollectionState;
 use docent_types::experiment::{Enrollment, ExperimentId, ExperimentState};
@@ -35,6 +35,11 @@ pub trait PipelineBackend: Sync {
     /// Returns true if the caller's lists must not show what a single user did, whatever the schema's threshold is.
     fn needs_public_anonymity(&self) -> bool {
         self.is_browser() && self.metadata().supports(Feature::PublicAnonymity)
+    }
+
+    /// Returns the mark for the searches of a request that is one of many, for which no end user waits.
+    fn bulk_search(&self) -> Option<BulkSearch> {
+        None
     }
 
     /// Returns true if the caller may see the item attribute `name`.

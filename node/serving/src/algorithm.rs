@@ -373,6 +373,9 @@ pub struct RetrievalRequest<'a> {
     pub seen_fingerprints: &'a [u64],
     /// If set, only these items may be returned.
     pub allowed_items: Option<&'a ItemSubset>,
+    /// If set, the search may end once it has found the wanted number of items with a higher score. Its result must
+    /// then not be cached.
+    pub sufficient_score: Option<f32>,
 }
 
 /// A kind of data that a model version stores for each item.

@@ -41,7 +41,13 @@ impl ModelIndex {
     /// Runs a test query, so that a version that cannot score is not reported as staged.
     pub fn run_probe_query(&self, version: u64) -> Result<()> {
         let query = self.0.probe_query();
-        let request = RetrievalRequest { query: &query, exclude: &[], seen_fingerprints: &[], allowed_items: None };
+        let request = RetrievalRequest {
+            query: &query,
+            exclude: &[],
+            seen_fingerprints: &[],
+            allowed_items: None,
+            sufficient_score: None,
+        };
         let hits = self.search(&[request], 10).swap_remove(0)?;
         if hits.iter().any(|hit| !hit.score.is_finite()) {
             let message = format!("model version {version} produced a score that is not finite; use another version");

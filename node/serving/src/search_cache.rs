@@ -236,7 +236,7 @@ impl CachingSearcher<'_> {
 
     /// Digests a search. Clients choose parts of it, so the hash is cryptographic and each part has its length.
     fn key(&self, search: &RetrievalRequest<'_>, n: usize, proposed: Option<&[&str]>) -> SearchKey {
-        let RetrievalRequest { query, exclude, seen_fingerprints, allowed_items } = *search;
+        let RetrievalRequest { query, exclude, seen_fingerprints, allowed_items, sufficient_score: _ } = *search;
         let time = self.retriever().query_time(query).unwrap_or_default();
         let mut hasher = blake3::Hasher::new();
         let numbers = [

@@ -104,8 +104,14 @@ impl ServingRecommender {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let candidates =
             history.candidates.as_ref().map(|candidates| ids.to_all_serving_ids(candidates)).transpose()?;
-        let search =
-            ModelSearch { version, query: &query, excluded: &excluded, limit, candidates: candidates.as_deref() };
+        let search = ModelSearch {
+            version,
+            query: &query,
+            excluded: &excluded,
+            limit,
+            candidates: candidates.as_deref(),
+            bulk: None,
+        };
         let hits = ModelSearcher::new(&gateway).search_model_version(search, deadline).await?;
         Ok(hits.iter().map(|hit| ids.to_training_id(&hit.item_id)).collect())
     }

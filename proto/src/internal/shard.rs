@@ -349,6 +349,17 @@ pub struct SearchRequest {
     /// True if the hits are for a browser, and so must not show what a single user did.
     #[serde(with = "FieldSince36::<7>")]
     pub is_public: bool,
+    #[serde(with = "FieldSince36::<8>")]
+    pub bulk: Option<BulkSearch>,
+}
+
+/// Marks a search as one of many for which no end user waits, as in an export. A node runs such searches in batches,
+/// and does not cache their results.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct BulkSearch {
+    /// If set, a model may return any hits in the place of its best, provided that there are enough of them and all
+    /// score higher than this.
+    pub sufficient_score: Option<f32>,
 }
 
 /// The boost formula of a search. It is not part of the scan filter, so it changes the key of no cache.

@@ -32,6 +32,8 @@ pub enum Feature {
     ItemImportSlots,
     /// Events are typed, and are logged and stored in blocks.
     EventBlocks,
+    /// A search says whether it is one of many, for which no end user waits.
+    BulkSearches,
     /// A shard reads a user without counting their events.
     UserProfileReads,
     /// Results and the counts of experiments keep currencies apart.
@@ -76,6 +78,7 @@ impl Feature {
             | Feature::MetaStoreFiles
             | Feature::ItemImportSlots
             | Feature::EventBlocks
+            | Feature::BulkSearches
             | Feature::UserProfileReads
             | Feature::HigherLimits
             | Feature::TypedOrders

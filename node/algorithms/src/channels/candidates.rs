@@ -99,6 +99,8 @@ pub struct CandidateRequest<'a> {
     pub is_exhaustive: bool,
     /// The Unix milliseconds of a replayed request. An untrained item must have been available then.
     pub(crate) replay_ms: Option<i64>,
+    /// The result of the vector channel's first scan for this request, if that was made together with other requests'.
+    pub(crate) nearest_in_head: Option<&'a [(u32, f32)]>,
     pub exclusions: Exclusions<'a>,
     /// The exclusions without the filter, which is tested by item number.
     excluded: ExclusionSet<'a>,
@@ -108,7 +110,16 @@ pub struct CandidateRequest<'a> {
 impl<'a> CandidateRequest<'a> {
     pub fn new(items: &'a IndexedItems, exclusions: Exclusions<'a>, depth: usize, limit: usize) -> Self {
         let excluded = ExclusionSet::new(Exclusions { allowed_items: None, ..exclusions });
-        CandidateRequest { depth, limit, is_exhaustive: false, replay_ms: None, exclusions, excluded, items }
+        CandidateRequest {
+            depth,
+            limit,
+            is_exhaustive: false,
+            replay_ms: None,
+            nearest_in_head: None,
+            exclusions,
+            excluded,
+            items,
+        }
     }
 
     /// Returns true if the item is visible and the request does not exclude it.

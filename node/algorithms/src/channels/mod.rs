@@ -223,6 +223,17 @@ pub trait ChannelIndex: Debug + Send + Sync {
     /// Starts a search, and does the work that proposing and scoring share.
     fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a>;
 
+    /// Starts a search that will only score the items with these few numbers, and propose nothing. Their scores must be
+    /// those of [`Self::search`].
+    fn search_among<'a>(
+        &'a self,
+        query: &'a CompositeQuery,
+        items: &'a IndexedItems,
+        _numbers: &[u32],
+    ) -> Box<dyn ChannelSearch + 'a> {
+        self.search(query, items)
+    }
+
     /// Indexes an item's metadata.
     fn insert(&mut self, _number: u32, _entry: &ItemEntry) {}
 

@@ -59,7 +59,8 @@ pub struct CompositeQuery {
     pub(crate) imported: Option<ImportedChannelQuery>,
     /// The user's vector in the rating model, if the version has one.
     pub(crate) rating_vector: Option<RatingVector>,
-    /// For each span, the unit vector of the recency-weighted mean of the items' normalized rows.
+    /// For each span, the unit vector of the recency-weighted mean of the items' normalized rows. They are empty in
+    /// a blend's personal query, whose scores use no cosines.
     pub(crate) recent_directions: [Vec<f32>; 2],
     /// The TF-IDF profile of the whole history.
     pub(crate) profile: SparseVector,
@@ -94,6 +95,11 @@ impl CompositeQuery {
     /// Returns true for a user's recommendations, and false for the items that go with other items.
     pub(crate) fn is_personal(&self) -> bool {
         self.similarity_evidence.is_none() && !self.is_bought_together
+    }
+
+    /// Returns false if the scores do not depend on the cosines between vectors.
+    pub(crate) fn needs_cosines(&self) -> bool {
+        !self.recent_directions[SHORT_TERM].is_empty()
     }
 
     /// Returns the ascending fingerprints of the items that only the repeats channel may propose.

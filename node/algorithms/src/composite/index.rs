@@ -3,6 +3,7 @@
 
 mod public_lists;
 mod reasons;
+mod retrieval;
 
 use super::parameters::ModelParameters;
 use super::preset::CompositePreset;
@@ -15,15 +16,14 @@ use crate::channels::sequence::SequenceModel;
 use crate::channels::vectors::retriever::{ColdStartVectors, VectorRetriever};
 use crate::channels::vectors::{ItemVectors, VectorChannel};
 use crate::channels::{
-    AbsentChannel, CandidateList, CandidateRequest, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch,
-    CompositeQuery,
+    AbsentChannel, CandidateList, Channel, ChannelIndex, ChannelInput, ChannelScores, ChannelSearch, CompositeQuery,
 };
 use crate::items::like_counts::{CountHistory, LikeCounts, TimedLikeCounts, decay_buckets};
 use crate::items::{IndexedItems, ItemEntry};
 use crate::part::{CompositePart, ItemActivity, ItemContent, PartFormatError, PartRange, VectorPart};
 use crate::ranker::features::{self, BuiltInFeature, FeatureInput};
 use crate::ranker::{ListKind, ModelRanker, RankerKind, RequestScorer};
-use docent_index::{Exclusions, ScoredItem, prefetch};
+use docent_index::{ScoredItem, prefetch};
 use docent_model::ranker::FeatureVector;
 use docent_model::trend::DecayedLikes;
 use docent_placement::hash::fingerprint;
@@ -42,7 +42,6 @@ use docent_types::text_encoder::TextEmbedding;
 use docent_types::{Result, Slot};
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::cell::OnceCell;
-use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
@@ -50,9 +49,6 @@ use std::sync::Arc;
 
 /// The number of deleted cold-start items below which an index is never rebuilt.
 const MIN_DELETIONS_FOR_REBUILD: usize = 4_096;
-/// Similar items are retrieved as if for at least this many, so that lists of up to 100 have the same candidates and
-/// begin alike.
-const MIN_SIMILAR_LIMIT: usize = 128;
 
 /// The indexes of all channels for one model version on one shard.
 #[derive(Debug)]
@@ -311,35 +307,6 @@ impl CompositeIndex {
         scorer.with_feature_order(&self.model.features)
     }
 
-    fn top_items(&self, encoded: &EncodedQuery, exclusions: Exclusions<'_>, limit: usize) -> Result<Vec<ScoredItem>> {
-        let query = decode_shared_query(encoded)?;
-        let locked = self.lock();
-        let search = locked.search(&query);
-        let mut numbers = search.candidates(exclusions, limit)?;
-        if query.is_public && query.similarity_evidence.is_some() {
-            numbers.retain(|number| search.is_publicly_similar(*number));
-        }
-        let ids = numbers.iter().map(|number| &search.items.entry(*number).id);
-        let mut scored: Vec<_> = if query.is_anonymous_similarity() {
-            ids.zip(search.scores(&numbers)).filter(|(_, score)| *score > 0.0).collect()
-        } else if query.is_bought_together {
-            ids.zip(self.bought_together_scores(&search, &numbers))
-                .filter_map(|(id, score)| Some((id, score?)))
-                .collect()
-        } else {
-            ids.zip(search.scores(&numbers)).collect()
-        };
-        if scored.len() > limit {
-            scored.select_nth_unstable_by(limit, best_first);
-            scored.truncate(limit);
-        }
-        scored.sort_unstable_by(best_first);
-        for (id, _) in &scored {
-            prefetch::<str>(id);
-        }
-        Ok(scored.into_iter().map(|(id, score)| ScoredItem { id: id.clone(), score }).collect())
-    }
-
     /// Scores candidates as additions to an order. An item that was never in one with the query's items gets `None`.
     fn bought_together_scores(&self, search: &IndexSearch<'_>, numbers: &[u32]) -> Vec<Option<f32>> {
         let candidates = search.describe(numbers);
@@ -394,10 +361,7 @@ impl LockedIndex<'_> {
     /// without a vector.
     pub(super) fn look_up(&self, ids: &[&str]) -> Vec<Option<(u32, Vec<f32>)>> {
         let items = &self.state.items;
-        let numbers: Vec<Option<u32>> = ids.iter().map(|id| items.number(id)).collect();
-        for number in numbers.iter().flatten() {
-            items.prefetch(*number);
-        }
+        let numbers = items.numbers(ids);
         for entry in numbers.iter().flatten().map(|number| items.entry(*number)) {
             self.index.vectors.prefetch_row(entry);
             prefetch(&entry.terms[..]);
@@ -433,58 +397,6 @@ pub(super) struct IndexSearch<'a> {
 }
 
 impl IndexSearch<'_> {
-    /// Returns each channel's lists of candidates for a response of `limit` items.
-    pub(super) fn propose(
-        &self,
-        exclusions: Exclusions<'_>,
-        limit: usize,
-        is_exhaustive: bool,
-    ) -> Result<Vec<Vec<CandidateList>>> {
-        let depth = self.index.preset.depth(self.index.slot_count, limit);
-        let excluded_or_own = self.excluded_or_own(exclusions);
-        let new_to_user = Exclusions { fingerprints: &excluded_or_own, ..exclusions };
-        let own_request = CandidateRequest::new(self.items, exclusions, depth, limit);
-        let mut request = CandidateRequest::new(self.items, new_to_user, depth, limit);
-        request.is_exhaustive = is_exhaustive;
-        request.replay_ms = self.query.counts_time_ms.filter(|_| self.items.is_in_training);
-        let mut lists = Vec::with_capacity(self.channels.len());
-        for channel in &self.channels {
-            lists.push(channel.propose(if channel.proposes_own_items() { &own_request } else { &request })?);
-        }
-        Ok(lists)
-    }
-
-    /// Returns the ascending fingerprints of the excluded items and of the user's own.
-    fn excluded_or_own(&self, exclusions: Exclusions<'_>) -> Vec<u64> {
-        let mut fingerprints = [exclusions.fingerprints, self.query.own_fingerprints()].concat();
-        // The stable sort merges the two sorted runs in one pass.
-        fingerprints.sort();
-        fingerprints.dedup();
-        fingerprints
-    }
-
-    /// Returns the ascending numbers of the candidates for a response of `limit` items.
-    fn candidates(&self, exclusions: Exclusions<'_>, limit: usize) -> Result<Vec<u32>> {
-        let limit = if self.query.similarity_evidence.is_some() { limit.max(MIN_SIMILAR_LIMIT) } else { limit };
-        let lists: Vec<CandidateList> = self.propose(exclusions, limit, false)?.into_iter().flatten().collect();
-        let mut numbers = Vec::new();
-        add_candidates(&mut numbers, &lists);
-        if numbers.len() >= limit || self.query.is_bought_together {
-            return Ok(numbers);
-        }
-
-        // Only the vector channel scores every item, so it makes up for a shortage: from its head, then from all items.
-        let preset = &self.index.preset;
-        let mut request = CandidateRequest::new(self.items, exclusions, limit.div_ceil(2), limit);
-        for is_exhaustive in [false, true] {
-            if numbers.len() < limit {
-                request.is_exhaustive = is_exhaustive;
-                add_candidates(&mut numbers, &self.channels[preset.vector_channel_index()].propose(&request)?);
-            }
-        }
-        Ok(numbers)
-    }
-
     /// Scores the items with these numbers by their base score and the model terms.
     pub(super) fn scores(&self, numbers: &[u32]) -> Vec<f32> {
         if let Some(scores) = self.similarity_scores(numbers) {
@@ -566,11 +478,6 @@ impl IndexSearch<'_> {
     }
 }
 
-/// Orders (id, score) pairs by descending score, and then by id.
-fn best_first(a: &(&Arc<str>, f32), b: &(&Arc<str>, f32)) -> Ordering {
-    b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0))
-}
-
 /// Adds the candidates of `lists` to `numbers`, which stays sorted and free of duplicates.
 pub(super) fn add_candidates(numbers: &mut Vec<u32>, lists: &[CandidateList]) {
     numbers.reserve(lists.iter().map(|list| list.numbers().count()).sum());
@@ -581,9 +488,7 @@ pub(super) fn add_candidates(numbers: &mut Vec<u32>, lists: &[CandidateList]) {
 
 impl Retriever for CompositeIndex {
     fn search(&self, searches: &[RetrievalRequest<'_>], limit: usize) -> Vec<Result<Vec<ScoredItem>>> {
-        let ids = excluded_item_ids(searches);
-        let with_exclusions = searches.iter().zip(to_index_exclusions(searches, &ids));
-        with_exclusions.map(|(search, exclusions)| self.top_items(search.query, exclusions, limit)).collect()
+        self.search_batch(searches, limit)
     }
 
     /// Returns the candidates of all channels, because they have been scored anyway.
@@ -598,7 +503,7 @@ impl Retriever for CompositeIndex {
         let query = decode_shared_query(request.query)?;
         let locked = self.lock();
         let search = locked.search(&query);
-        let mut numbers = search.candidates(to_index_exclusions(&requests, &excluded_ids)[0], limit)?;
+        let mut numbers = search.candidates(to_index_exclusions(&requests, &excluded_ids)[0], limit, None, None)?;
         let proposed = proposed.iter().filter_map(|id| search.items.number_by_fingerprint(fingerprint(id)));
         numbers.extend(proposed.filter(|number| search.items.entry(*number).is_visible));
         numbers.sort_unstable();

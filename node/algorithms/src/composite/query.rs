@@ -201,6 +201,15 @@ fn relative_weights(liked: &[Interaction], weight: fn(&Interaction) -> f64) -> V
 impl CompositeQuery {
     /// Builds the query for a user. `rows` holds the [packed](ContentPayload::pack) payloads of the history's items.
     pub(super) fn new(model: &ModelParameters, feedback: &UserFeedback, rows: &RowsByItem) -> Result<CompositeQuery> {
+        CompositeQuery::from_history(model, feedback, rows, model.ranker.kind() == RankerKind::Learned)
+    }
+
+    fn from_history(
+        model: &ModelParameters,
+        feedback: &UserFeedback,
+        rows: &RowsByItem,
+        needs_cosines: bool,
+    ) -> Result<CompositeQuery> {
         let dim = model.vectors.encoder.dim();
         let mut liked = LikedItem::from_feedback(feedback, rows, dim);
         let whole_term_count = model.statistics.vocabulary.whole_term_count();
@@ -216,9 +225,7 @@ impl CompositeQuery {
             history_len: liked.len() as u32,
             has_trained_item: liked.iter().any(|like| like.content.is_trained),
             history: GraphQuery::from_feedback(feedback).unwrap_or_default(),
-            recent: [SHORT_TERM, LONG_TERM].map(|span| recent_fingerprints(&liked, span)),
             vector: model.vectors.user_vector(feedback, rows)?.unwrap_or_default(),
-            recent_directions: [SHORT_TERM, LONG_TERM].map(|span| recent_direction(&liked, span, dim)),
             profile: content_profile(&all_terms, MAX_PROFILE_TERMS),
             recent_profile: content_profile(&last_terms, MAX_RECENT_PROFILE_TERMS),
             history_locations: liked.iter().filter_map(|like| like.content.location).take(MAX_LOCATIONS).collect(),
@@ -244,8 +251,11 @@ impl CompositeQuery {
             query.rating_vector = Some(ratings.fold_in(sources.liked, sources.disliked));
         }
         let ranker = model.ranker.kind();
-        if ranker == RankerKind::Blend {
-            query.recent = Default::default();
+        if ranker == RankerKind::Learned {
+            query.recent = [SHORT_TERM, LONG_TERM].map(|span| recent_fingerprints(&liked, span));
+        }
+        if needs_cosines {
+            query.recent_directions = [SHORT_TERM, LONG_TERM].map(|span| recent_direction(&liked, span, dim));
         }
         query.add_own_history(&feedback.liked, ranker);
         Ok(query)
@@ -297,7 +307,8 @@ impl CompositeQuery {
         let item_id = ItemId::new(id)?;
         let rows = RowsByItem::from([(item_id.clone(), payload)]);
         let liked = vec![Interaction::new(item_id, 1.0, 0)];
-        let query = CompositeQuery::new(model, &UserFeedback { liked, ..UserFeedback::default() }, &rows)?;
+        let query =
+            CompositeQuery::from_history(model, &UserFeedback { liked, ..UserFeedback::default() }, &rows, true)?;
 
         let is_public = evidence == SimilarityEvidence::SharedPairsAndContent;
         if evidence == SimilarityEvidence::All || is_public {

@@ -142,7 +142,25 @@ impl IndexedItems {
 
     /// Returns an item's number, or `None` if the shard never had the item.
     pub fn number(&self, id: &str) -> Option<u32> {
-        let number = self.number_by_fingerprint(fingerprint(id))?;
+        self.confirm_number(id, self.number_by_fingerprint(fingerprint(id))?)
+    }
+
+    /// Returns the [`Self::number`] of each id. Each of the three reads from memory is started for all ids before the
+    /// next, so that the waits overlap.
+    pub(crate) fn numbers(&self, ids: &[&str]) -> Vec<Option<u32>> {
+        let fingerprints = Vec::from_iter(ids.iter().map(|id| fingerprint(id)));
+        let found = Vec::from_iter(fingerprints.into_iter().map(|fingerprint| self.number_by_fingerprint(fingerprint)));
+        for number in found.iter().flatten() {
+            self.prefetch(*number);
+        }
+        for number in found.iter().flatten() {
+            docent_index::prefetch::<str>(&self.entry(*number).id);
+        }
+        ids.iter().zip(found).map(|(id, number)| self.confirm_number(id, number?)).collect()
+    }
+
+    /// Returns the number of the item with this id, given that of the item with its fingerprint.
+    fn confirm_number(&self, id: &str, number: u32) -> Option<u32> {
         if *self.entry(number).id == *id { Some(number) } else { self.displaced_numbers.get(id).copied() }
     }
 

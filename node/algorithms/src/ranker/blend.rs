@@ -56,8 +56,7 @@ pub(super) fn features(input: &FeatureInput<'_>) -> FeatureVector {
 
 /// Scores the candidates of a user with `history_len` likes. `blend` must be [valid](is_valid).
 pub(super) fn scores(blend: &Blend, history_len: u32, candidates: &[FeatureVector]) -> Vec<f32> {
-    let user = blend.for_user(history_len as usize);
-    candidates.iter().map(|features| user.score(&features[..blend.channels.len()]).unwrap_or(0.0)).collect()
+    blend.for_user(history_len as usize).scores(candidates.as_flattened(), FEATURE_COUNT)
 }
 
 /// Returns the difference in score that stands for a factor of e in the odds, for a user with `history_len` likes.

@@ -111,7 +111,13 @@ async fn vectors_of_any_width_are_served_by_their_dot_product_without_any_events
         let retriever = model.build_retriever(vec![PartBytes { name: String::new(), bytes }], &shard).unwrap();
 
         let query = &EncodedQuery::new(&query);
-        let request = RetrievalRequest { query, exclude: &[], seen_fingerprints: &[], allowed_items: None };
+        let request = RetrievalRequest {
+            query,
+            exclude: &[],
+            seen_fingerprints: &[],
+            allowed_items: None,
+            sufficient_score: None,
+        };
         let top_items = || {
             let hits = retriever.search(&[request], 20).swap_remove(0).unwrap();
             Vec::from_iter(hits.iter().map(|hit| (ItemId::new(&hit.id).unwrap(), hit.score)))

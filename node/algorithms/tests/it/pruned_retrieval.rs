@@ -4,9 +4,12 @@ use crate::fixture::{
 };
 use crate::hashes;
 use docent_algorithms::presets::HYBRID;
+use docent_feedback::Interaction;
 use docent_index::{Bitmap, IndexSettings, ItemNumbering, ItemSubset, SearchEngineKind};
 use docent_proto::internal::query::EncodedQuery;
-use docent_serving::algorithm::{PartBytes, RetrievalRequest, Retriever, ServableAlgorithm, ShardItems};
+use docent_serving::algorithm::{
+    PartBytes, RetrievalRequest, Retriever, RowsByItem, ServableAlgorithm, ServingModel, ShardItems, UserFeedback,
+};
 use docent_train::{JobPlan, WorkerAssignment};
 use docent_types::anonymity::SimilarityEvidence;
 use docent_types::item::{Item, ItemState};
@@ -52,11 +55,18 @@ impl ItemNumbering for NumberInId {
 
 /// Trains a pruned hybrid and returns a function that builds its index of all slots from the given items.
 async fn train_pruned_hybrid(data: &Arc<TestDataset>) -> impl Fn(&[ItemState]) -> Box<dyn Retriever> + use<> {
+    train_model_and_index_builder(data).await.1
+}
+
+async fn train_model_and_index_builder(
+    data: &Arc<TestDataset>,
+) -> (Box<dyn ServingModel>, impl Fn(&[ItemState]) -> Box<dyn Retriever> + use<>) {
     let cluster = TrainingFixture::healthy(1, data);
     let plan = pruned(with_settings(hybrid_plan(WorkerAssignment::single_node(1)), "trees=0"));
     let outcome = cluster.run(plan).await.unwrap();
     let model = HYBRID.load(&outcome.global).unwrap();
-    move |states| {
+    let query_builder = HYBRID.load(&outcome.global).unwrap();
+    let build_index = move |states: &[ItemState]| {
         let stored = cluster.parts.lock().unwrap();
         let parts = outcome.parts[..64].iter().map(|part| stored[&part.blake3].clone());
         let parts = parts.map(|bytes| PartBytes { name: String::new(), bytes }).collect();
@@ -79,7 +89,8 @@ async fn train_pruned_hybrid(data: &Arc<TestDataset>) -> impl Fn(&[ItemState]) -
                 },
             )
             .unwrap()
-    }
+    };
+    (query_builder, build_index)
 }
 
 fn visible(item: Item) -> ItemState {
@@ -87,7 +98,13 @@ fn visible(item: Item) -> ItemState {
 }
 
 fn top_items(index: &dyn Retriever, query: &EncodedQuery, allowed: Option<&ItemSubset>, limit: usize) -> Vec<String> {
-    let request = RetrievalRequest { query, exclude: &[], seen_fingerprints: &[], allowed_items: allowed };
+    let request = RetrievalRequest {
+        query,
+        exclude: &[],
+        seen_fingerprints: &[],
+        allowed_items: allowed,
+        sufficient_score: None,
+    };
     let hits = index.search(&[request], limit).remove(0).unwrap();
     hits.iter().map(|hit| hit.id.to_string()).collect()
 }
@@ -104,6 +121,55 @@ async fn long_lists_and_filters_reach_the_items_that_are_pruned() {
         let only_one = ItemSubset::new(Arc::new(NumberInId), Bitmap::from_positions(ITEM_COUNT as usize, [number]));
         assert_eq!(top_items(&*index, &query, Some(&only_one), 5), [format!("item-{number}")]);
     }
+}
+
+/// Returns the query of a user who has liked six neighbouring items, from the one with the number `first` on.
+fn personal_query(model: &dyn ServingModel, index: &dyn Retriever, first: u32) -> EncodedQuery {
+    let ids = Vec::from_iter((first..first + 6).map(|number| ItemId::new(format!("item-{number}")).unwrap()));
+    let payloads = index.item_payloads(&Vec::from_iter(ids.iter().map(ItemId::as_str)), &model.row_payload_kind());
+    let rows: RowsByItem = ids.iter().cloned().zip(payloads.unwrap().into_iter().map(Option::unwrap)).collect();
+    let liked = (0..).zip(ids).map(|(time_ms, id)| Interaction::new(id, 1.0, time_ms)).collect();
+    model.build_offline_query(&UserFeedback { liked, ..UserFeedback::default() }, &rows, 10).unwrap().unwrap()
+}
+
+#[tokio::test]
+async fn batches_narrow_filters_and_sufficient_scores_change_no_score() {
+    const LIMIT: usize = 10;
+    let data = TestDataset::planted(500, ITEM_COUNT).cyclic();
+    let (model, build_index) = train_model_and_index_builder(&data).await;
+    let index = build_index(&Vec::from_iter(data.metadata().map(visible)));
+    let queries = Vec::from_iter((0..20).map(|user| personal_query(&*model, &*index, 110 + 20 * user)));
+    let excluded =
+        Vec::from_iter((0..ITEM_COUNT).step_by(3).map(|number| ItemId::new(format!("item-{number}")).unwrap()));
+    let mut requests = Vec::new();
+    for (user, query) in queries.iter().enumerate() {
+        let exclude = if user % 2 == 0 { &excluded[..] } else { &[] };
+        requests.push(RetrievalRequest {
+            query,
+            exclude,
+            seen_fingerprints: &[],
+            allowed_items: None,
+            sufficient_score: None,
+        });
+    }
+    let search = |request: RetrievalRequest<'_>| index.search(&[request], LIMIT).remove(0).unwrap();
+
+    let mut shortened_count = 0;
+    for (&request, in_batch) in requests.iter().zip(index.search(&requests, LIMIT)) {
+        let best = search(request);
+        assert_eq!(in_batch.unwrap(), best);
+
+        let numbers = best.iter().map(|hit| NumberInId.number(&hit.id).unwrap());
+        let only_best = ItemSubset::new(Arc::new(NumberInId), Bitmap::from_positions(ITEM_COUNT as usize, numbers));
+        assert_eq!(search(RetrievalRequest { allowed_items: Some(&only_best), ..request }), best);
+
+        let last_score = best[LIMIT - 1].score;
+        assert_eq!(search(RetrievalRequest { sufficient_score: Some(last_score), ..request }), best);
+        let sufficient = search(RetrievalRequest { sufficient_score: Some(last_score - 100.0), ..request });
+        assert!(sufficient.len() == LIMIT && sufficient.iter().all(|hit| hit.score > last_score - 100.0));
+        shortened_count += usize::from(sufficient != best);
+    }
+    assert!(shortened_count > 0, "a low sufficient score should end some searches early");
 }
 
 #[tokio::test]

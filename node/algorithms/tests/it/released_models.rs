@@ -96,7 +96,13 @@ pub(crate) fn served_list(
         rows.extend(row.map(|row| (id, row)));
     }
     let query = model.build_offline_query(&feedback, &rows, 60_000).unwrap().unwrap();
-    let request = RetrievalRequest { query: &query, exclude: &[], seen_fingerprints: &[], allowed_items: None };
+    let request = RetrievalRequest {
+        query: &query,
+        exclude: &[],
+        seen_fingerprints: &[],
+        allowed_items: None,
+        sufficient_score: None,
+    };
     let hits = index.search(&[request], 20).remove(0).unwrap();
     hits.iter().map(|hit| (hit.id.to_string(), hit.score)).collect()
 }

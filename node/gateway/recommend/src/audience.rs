@@ -17,7 +17,7 @@ use docent_gateway::routing::shard_map::ShardMap;
 use docent_gateway::routing::splits::retry_after_splits;
 use docent_placement::hash::fingerprint;
 use docent_proto::internal::audience::{AudienceCandidate, AudienceScanPage, AudienceScanRequest};
-use docent_proto::internal::shard::{ListRequest, ShardRequest, ShardResponse, unexpected_shard_response};
+use docent_proto::internal::shard::{BulkSearch, ListRequest, ShardRequest, ShardResponse, unexpected_shard_response};
 use docent_runtime::Deadline;
 use docent_security::pseudonym::IdKind;
 use docent_types::audience::{
@@ -60,6 +60,17 @@ impl AudienceScanState {
 struct ScoredUser {
     user_id: UserId,
     score: f32,
+}
+
+/// What the users of one page are scored by.
+#[derive(Clone, Copy)]
+struct CandidateScoring<'a> {
+    item_id: &'a ItemId,
+    version: u64,
+    /// See [`AudienceScanPage::default_score`].
+    default_score: Option<f32>,
+    /// The score below which a user is dropped, once enough users have been found.
+    min_kept_score: Option<f32>,
 }
 
 impl<'a> RecommendHandlers<'a> {
@@ -182,12 +193,17 @@ impl<'a> RecommendHandlers<'a> {
     ) -> Result<Vec<ScoredUser>> {
         let version = state.version;
         let max_kept_users = MAX_AUDIENCE_PAGE_USERS.min(size_with_replacements(size) as usize);
-        let mut best_users = Vec::new();
+        let mut best_users: Vec<ScoredUser> = Vec::new();
         loop {
             let page = self.read_candidates(item_id, state).await?;
-            let default_score = page.default_score;
+            let scoring = CandidateScoring {
+                item_id,
+                version,
+                default_score: page.default_score,
+                min_kept_score: best_users.get(max_kept_users - 1).map(|last| last.score),
+            };
             let scored: Vec<Option<ScoredUser>> = futures::stream::iter(page.candidates)
-                .map(|candidate| self.score_candidate(item_id, version, default_score, candidate))
+                .map(|candidate| self.score_candidate(scoring, candidate))
                 .buffer_unordered(self.gateway.settings().audience_concurrency.clamp(1, USERS_PER_READ))
                 .try_collect()
                 .await?;
@@ -196,7 +212,7 @@ impl<'a> RecommendHandlers<'a> {
             state.scored_users += scored.iter().flatten().count() as u64;
 
             best_users.extend(scored.into_iter().flatten());
-            best_users.sort_by(|a: &ScoredUser, b| b.score.total_cmp(&a.score).then_with(|| a.user_id.cmp(&b.user_id)));
+            best_users.sort_by(|a, b| b.score.total_cmp(&a.score).then_with(|| a.user_id.cmp(&b.user_id)));
             best_users.truncate(max_kept_users);
 
             // If the audience is larger than a response, any user may belong to it, so none may be dropped.
@@ -228,29 +244,32 @@ impl<'a> RecommendHandlers<'a> {
         }
     }
 
-    /// Returns `None` if the model has no score of the item for this user.
+    /// Returns `None` if the model has no score of the item for this user. The score of a user who will be dropped
+    /// may be too high, but not so high that they are kept.
     async fn score_candidate(
         self,
-        item_id: &ItemId,
-        version: u64,
-        default_score: Option<f32>,
+        scoring: CandidateScoring<'_>,
         candidate: AudienceCandidate,
     ) -> Result<Option<ScoredUser>> {
+        let CandidateScoring { item_id, version, default_score, min_kept_score } = scoring;
         // Searches of local shards may never wait, and other requests need this thread too.
         tokio::task::yield_now().await;
         let deadline = self.gateway.write_deadline();
-        let top_search = ModelSearch {
+        let item_search = ModelSearch {
             version,
             query: &candidate.query,
             excluded: &candidate.hidden,
-            limit: REFERENCE_RANK,
-            candidates: None,
+            limit: 1,
+            candidates: Some(std::slice::from_ref(item_id)),
+            bulk: Some(BulkSearch::default()),
         };
-        let item_search = ModelSearch { limit: 1, candidates: Some(std::slice::from_ref(item_id)), ..top_search };
-
         let item_hits =
             retry_after_splits(|| ModelSearcher::new(self.gateway).run_model_search(item_search, deadline)).await?;
         let Some(item_hit) = item_hits.first() else { return Ok(None) };
+
+        let sufficient_score = min_kept_score.map(|min_score| disqualifying_reference(item_hit.score, min_score));
+        let bulk = Some(BulkSearch { sufficient_score });
+        let top_search = ModelSearch { limit: REFERENCE_RANK, candidates: None, bulk, ..item_search };
         let top_hits =
             retry_after_splits(|| ModelSearcher::new(self.gateway).run_model_search(top_search, deadline)).await?;
         let reference_score = reference_score(&top_hits, default_score).unwrap_or(item_hit.score);
@@ -303,6 +322,12 @@ impl<'a> RecommendHandlers<'a> {
 fn reference_score(top_hits: &[ScoredItem], default_score: Option<f32>) -> Option<f32> {
     let last_score = top_hits.last().map(|hit| hit.score);
     if top_hits.len() < REFERENCE_RANK as usize { default_score.or(last_score) } else { last_score }
+}
+
+/// Returns a reference score above which a user's score is less than `min_kept_score`, however it is rounded.
+fn disqualifying_reference(item_score: f32, min_kept_score: f32) -> f32 {
+    let rounding_margin = 8.0 * f32::EPSILON * (item_score.abs() + min_kept_score.abs());
+    item_score - min_kept_score + rounding_margin
 }
 
 fn scan_warning(state: &AudienceScanState) -> Option<String> {

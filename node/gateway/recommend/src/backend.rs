@@ -13,7 +13,7 @@ use docent_gateway::routing::router::RetryPolicy;
 use docent_gateway::routing::router::scatter::ScatterRequest;
 use docent_pipeline::PipelineBackend;
 use docent_pipeline::backend::{FetchedItems, ReplicaRead, ShardReplies, ShardReply};
-use docent_proto::internal::shard::{ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{BulkSearch, ShardRequest, ShardResponse};
 use docent_runtime::{Clock, Deadline};
 use docent_security::cursor_key::CursorKey;
 use docent_security::pseudonym::IdKind;
@@ -27,6 +27,7 @@ use docent_types::query::{RecommendRequest, RecommendedItem};
 use docent_types::recommendation_store::StoredRecommendation;
 use docent_types::results::{ListOrigin, OriginId};
 use docent_types::rules::Scenario;
+use docent_types::upgrade::Feature;
 use docent_types::{ItemId, Result, ShardId, UserId};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,11 +38,18 @@ pub(crate) struct GatewayBackend<'a> {
     view: MetadataView,
     /// Whether a read has found that an item shard of `view` has been split.
     has_met_split: AtomicBool,
+    bulk_search: Option<BulkSearch>,
 }
 
 impl<'a> GatewayBackend<'a> {
     pub(crate) fn new(gateway: &'a Gateway, view: MetadataView) -> GatewayBackend<'a> {
-        GatewayBackend { gateway, view, has_met_split: AtomicBool::new(false) }
+        GatewayBackend { gateway, view, has_met_split: AtomicBool::new(false), bulk_search: None }
+    }
+
+    /// Makes this the backend of a request that is one of many, for which no end user waits.
+    pub(crate) fn in_bulk(self) -> GatewayBackend<'a> {
+        let is_supported = self.view.cluster_metadata.supports(Feature::BulkSearches);
+        GatewayBackend { bulk_search: is_supported.then(BulkSearch::default), ..self }
     }
 
     /// Returns true if a result from this backend may lack the items of a shard that was split under it. The request
@@ -60,6 +68,10 @@ impl PipelineBackend for GatewayBackend<'_> {
 
     fn is_browser(&self) -> bool {
         self.gateway.principal().is_browser()
+    }
+
+    fn bulk_search(&self) -> Option<BulkSearch> {
+        self.bulk_search
     }
 
     fn may_show_attribute(&self, name: &str) -> bool {

@@ -226,7 +226,7 @@ impl<'a> RecommendHandlers<'a> {
     /// Returns a list for an export that has passed admission and has stored pseudonyms.
     async fn recommend_admitted(self, request: &RecommendRequest, detail: ResponseDetail) -> Result<RecommendResponse> {
         let deadline = self.gateway.query_deadline(request.deadline_ms);
-        let backend = self.backend_for_requests(&[request], deadline).await?;
+        let backend = self.backend_for_requests(&[request], deadline).await?.in_bulk();
         let context = QueryContext::new(&backend, request, detail, deadline)?;
         let result = docent_pipeline::recommend(&context).await;
         self.repeat_if_split(&backend, result, request, detail, deadline).await

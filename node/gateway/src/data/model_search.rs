@@ -6,10 +6,13 @@ use crate::routing::splits::retry_after_splits;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::products::{ProductGrouping, merge_product_hits};
 use docent_proto::internal::query::EncodedQuery;
-use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardExclusions, ShardRequest, ShardResponse};
+use docent_proto::internal::shard::{
+    BulkSearch, RetrievalSource, SearchRequest, ShardExclusions, ShardRequest, ShardResponse,
+};
 use docent_rules::filter::{ItemFilter, ScanFilter};
 use docent_runtime::Deadline;
 use docent_types::query::{ScoredItem, compare_by_rank};
+use docent_types::upgrade::Feature;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SLOTS, SlotRange};
 use futures::future::BoxFuture;
 
@@ -23,6 +26,8 @@ pub struct ModelSearch<'a> {
     pub limit: u32,
     /// If set, only these items are scored. For a single item, only its shard is called.
     pub candidates: Option<&'a [ItemId]>,
+    /// Set if the caller runs many searches at the same time.
+    pub bulk: Option<BulkSearch>,
 }
 
 /// Searches the item shards with the query of a model version.
@@ -59,9 +64,10 @@ impl<'a> ModelSearcher<'a> {
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<Vec<ScoredItem>>> {
         Box::pin(async move {
-            let ModelSearch { version, query, excluded, limit, candidates } = search;
+            let ModelSearch { version, query, excluded, limit, candidates, bulk } = search;
             let single_item = candidates.filter(|ids| ids.len() == 1).map(|ids| &ids[0]);
             let view = self.gateway.metadata_view()?;
+            let bulk = bulk.filter(|_| view.cluster_metadata.supports(Feature::BulkSearches));
             let shards = match single_item {
                 Some(item_id) => vec![view.item_shard(item_id)?],
                 None => view.shards(Keyspace::Items),
@@ -89,6 +95,7 @@ impl<'a> ModelSearcher<'a> {
                         scan_filter: scan_filter.clone(),
                         formula: None,
                         is_public: false,
+                        bulk,
                     })
                 },
                 extract_results: |response| match response {

@@ -202,11 +202,17 @@ impl VectorSegment for ExactSegment {
 
         for block in 0..self.quantized.block_count() {
             let mut has_unfinished_scan = false;
+            let mut is_next_block_prefetched = false;
             for search in &mut searches {
                 let Some(scan) = &mut search.scan else { continue };
                 let rows = scan.filtered_copy.as_deref().unwrap_or(&self.quantized);
-                has_unfinished_scan |=
-                    rows.scan_block(self.kernel, block, &scan.query, search.query.allowed, &mut scan.candidates);
+                let has_own_rows = scan.filtered_copy.is_some();
+                let should_prefetch = has_own_rows || !is_next_block_prefetched;
+                let allowed = search.query.allowed;
+                let is_unfinished =
+                    rows.scan_block(self.kernel, block, &scan.query, allowed, &mut scan.candidates, should_prefetch);
+                has_unfinished_scan |= is_unfinished;
+                is_next_block_prefetched |= is_unfinished && !has_own_rows;
             }
             if !has_unfinished_scan {
                 break;

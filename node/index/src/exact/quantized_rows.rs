@@ -20,7 +20,6 @@
 
 use super::kernel::{BOUND_EPSILON, BlockValues, DetectedKernel, LANES};
 use crate::bitmap::{Bitmap, SetBits};
-use crate::top_k::{SearchHit, TopK};
 
 /// The codes of one group of four components, for each of the 64 rows of a block.
 pub(super) type BlockCodes = [[u8; 4]; LANES];
@@ -86,9 +85,15 @@ pub(super) struct QuantizedQuery {
 /// The rows that may be in the top k, collected during a scan.
 #[derive(Debug)]
 pub(super) struct ScanCandidates {
-    lower_bounds: TopK,
+    k: usize,
+    /// A score that at least `k` rows reach. It is raised only now and then, which is cheaper than keeping a heap.
+    threshold: f32,
+    /// The lower bounds that may still be among the `k` best.
+    lower_bounds: Vec<f32>,
     /// The row index and upper bound of each candidate.
     upper_bounds: Vec<(u32, f32)>,
+    /// The lower and upper bounds of the current block.
+    block_bounds: [BlockValues; 2],
     /// Whether the scan has ended because no later block can contain a candidate.
     is_complete: bool,
 }
@@ -197,7 +202,7 @@ impl QuantizedRows {
     }
 
     /// Adds the block's rows that are `allowed` and may be in the top k to `candidates`. Returns false once no later
-    /// block can contain a candidate.
+    /// block can contain a candidate. Of the queries that scan the same rows, only one `should_prefetch` the next block.
     pub(super) fn scan_block(
         &self,
         kernel: DetectedKernel,
@@ -205,27 +210,34 @@ impl QuantizedRows {
         query: &QuantizedQuery,
         allowed: &Bitmap,
         candidates: &mut ScanCandidates,
+        should_prefetch: bool,
     ) -> bool {
         let Some(stats) = self.block_stats.get(block) else { return false };
-        let threshold = candidates.lower_bounds.threshold();
+        let threshold = candidates.threshold;
         candidates.is_complete |= query.norm * stats.max_norm + BOUND_EPSILON < threshold;
         if candidates.is_complete {
             return false;
         }
 
         let group_count = query.codes.len();
-        let (codes, next_codes) = self.codes[block * group_count..].split_at(group_count);
-        let mut bounds = [[0.0; LANES]; 2];
+        let end_block = if should_prefetch { self.block_count() } else { block + 1 };
+        let (codes, next_codes) = self.codes[block * group_count..end_block * group_count].split_at(group_count);
+        let block_stats = &self.block_stats[block..end_block];
         let candidate_mask =
-            kernel.bounds(query, codes, next_codes, &self.block_stats[block..], threshold, &mut bounds);
-        let [lower, upper] = &bounds;
+            kernel.bounds(query, codes, next_codes, block_stats, threshold, &mut candidates.block_bounds);
+        let [lower, upper] = &candidates.block_bounds;
         for lane in SetBits(candidate_mask) {
             let lane = lane as usize;
             let row_index = stats.row_indexes[lane];
             if allowed.contains(row_index) {
                 candidates.upper_bounds.push((row_index, upper[lane]));
-                candidates.lower_bounds.offer(SearchHit { row_index, score: lower[lane] });
+                if lower[lane] > threshold {
+                    candidates.lower_bounds.push(lower[lane]);
+                }
             }
+        }
+        if candidates.lower_bounds.len() >= 2 * candidates.k {
+            candidates.raise_threshold();
         }
         true
     }
@@ -238,12 +250,28 @@ impl QuantizedRows {
 impl ScanCandidates {
     /// Creates an empty set of candidates for the top `k`.
     pub(super) fn new(k: usize) -> Self {
-        Self { lower_bounds: TopK::new(k), upper_bounds: Vec::with_capacity(4 * LANES), is_complete: false }
+        Self {
+            k,
+            threshold: if k == 0 { f32::INFINITY } else { f32::NEG_INFINITY },
+            lower_bounds: Vec::with_capacity(2 * k + LANES),
+            upper_bounds: Vec::with_capacity(8 * LANES),
+            block_bounds: [[0.0; LANES]; 2],
+            is_complete: false,
+        }
+    }
+
+    /// Makes the k-th best lower bound the threshold, if there are that many, and drops the smaller ones.
+    fn raise_threshold(&mut self) {
+        if (1..=self.lower_bounds.len()).contains(&self.k) {
+            self.threshold = *self.lower_bounds.select_nth_unstable_by(self.k - 1, |a, b| b.total_cmp(a)).1;
+            self.lower_bounds.truncate(self.k);
+        }
     }
 
     /// Returns the rows whose upper bound reaches the final k-th best lower bound.
-    pub(super) fn into_row_indexes(self) -> impl Iterator<Item = u32> {
-        let threshold = self.lower_bounds.threshold();
+    pub(super) fn into_row_indexes(mut self) -> impl Iterator<Item = u32> {
+        self.raise_threshold();
+        let threshold = self.threshold;
         self.upper_bounds.into_iter().filter(move |(_, upper)| *upper >= threshold).map(|(row_index, _)| row_index)
     }
 }

@@ -230,11 +230,25 @@ impl ItemIndex {
     pub fn search_batch(&self, queries: &[VectorQuery<'_>], k: usize) -> Result<Vec<Vec<ScoredItem>>, IndexError> {
         let overlay = self.overlay_snapshot();
         let mut results = Vec::with_capacity(queries.len());
+        for (query, hits) in queries.iter().zip(self.scan_segment(&overlay, queries, k)?) {
+            let from_overlay = overlay.search(query.vector, k, &ExclusionSet::new(query.exclusions));
+            results.push(self.merge_results(hits, from_overlay, k));
+        }
+        Ok(results)
+    }
+
+    /// Returns each query's best `k` rows of the segment that `overlay` does not mask.
+    fn scan_segment(
+        &self,
+        overlay: &IndexOverlay,
+        queries: &[VectorQuery<'_>],
+        k: usize,
+    ) -> Result<Vec<Vec<SearchHit>>, IndexError> {
+        let mut results = Vec::with_capacity(queries.len());
         for chunk in queries.chunks(MAX_QUERIES_PER_SCAN) {
-            let excluded: Vec<ExclusionSet<'_>> =
-                chunk.iter().map(|query| ExclusionSet::new(query.exclusions)).collect();
-            let allowed: Vec<Cow<'_, Bitmap>> = excluded
+            let allowed: Vec<Cow<'_, Bitmap>> = chunk
                 .iter()
+                .map(|query| ExclusionSet::new(query.exclusions))
                 .map(|excluded| excluded.allowed_rows(&self.base.ids, &self.fingerprints, overlay.live_rows()))
                 .collect();
             let subsets: Vec<Option<Arc<Bitmap>>> =
@@ -243,11 +257,7 @@ impl ItemIndex {
             for ((query, allowed), subset) in chunk.iter().zip(&allowed).zip(&subsets) {
                 segment_queries.push(SegmentQuery { query: query.vector, allowed, shared_subset: subset.as_ref() });
             }
-
-            let hits = self.base.segment.search_batch(&segment_queries, k)?;
-            for ((query, excluded), hits) in chunk.iter().zip(&excluded).zip(hits) {
-                results.push(self.merge_results(hits, overlay.search(query.vector, k, excluded), k));
-            }
+            results.extend(self.base.segment.search_batch(&segment_queries, k)?);
         }
         Ok(results)
     }
@@ -308,12 +318,19 @@ impl ItemIndex {
         k: usize,
         exclusions: Exclusions<'_>,
     ) -> Result<Vec<SearchHit>, IndexError> {
-        let overlay = self.overlay_snapshot();
-        let allowed =
-            ExclusionSet::new(exclusions).allowed_rows(&self.base.ids, &self.fingerprints, overlay.live_rows());
-        let subset = exclusions.allowed_items.map(|subset| subset.segment_rows(&self.base.ids));
-        let query = SegmentQuery { query, allowed: &allowed, shared_subset: subset.as_ref() };
-        Ok(self.base.segment.search_batch(&[query], k)?.swap_remove(0))
+        Ok(self.search_segment_batch(&[VectorQuery { vector: query, exclusions }], k)?.swap_remove(0))
+    }
+
+    /// Returns the result of [`Self::search_segment`] for each query, from one pass over the rows.
+    ///
+    /// # Errors
+    /// Fails if any query is invalid.
+    pub fn search_segment_batch(
+        &self,
+        queries: &[VectorQuery<'_>],
+        k: usize,
+    ) -> Result<Vec<Vec<SearchHit>>, IndexError> {
+        self.scan_segment(&self.overlay_snapshot(), queries, k)
     }
 
     /// Iterates over a snapshot of the visible items and their vectors, in ascending order of id.

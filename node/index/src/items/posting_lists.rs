@@ -146,18 +146,28 @@ impl PostingLists {
     /// whose factor is not positive is ignored.
     #[must_use]
     pub fn score_weighted_sources(&self, sources: &[(u64, f32)]) -> SparseScores {
-        let [scores] = self.score_each([sources]);
+        let [scores] = self.score_each([sources], None);
         scores
     }
 
     /// Returns [`Self::score_weighted_sources`] for each of several queries, and reads a list that they share only once.
+    /// If a few `targets` are given, only these are scored, to the same bits.
     #[must_use]
-    pub fn score_each<const N: usize>(&self, queries: [&[(u64, f32)]; N]) -> [SparseScores; N] {
+    pub fn score_each<const N: usize>(
+        &self,
+        queries: [&[(u64, f32)]; N],
+        targets: Option<&[u32]>,
+    ) -> [SparseScores; N] {
         let weighted = queries.into_iter().flatten().filter(|(_, factor)| *factor > 0.0);
         let mut sources: Vec<u64> = weighted.map(|(source, _)| *source).collect();
         sources.sort_unstable();
         sources.dedup();
-        let lists = self.read_lists(&sources);
+        let mut lists = self.read_lists(&sources);
+        if let Some(targets) = targets {
+            for postings in &mut lists {
+                *postings = targets.iter().filter_map(|target| find_posting(postings, *target)).collect();
+            }
+        }
         queries.map(|query| {
             let mut weighted_lists = Vec::with_capacity(query.len());
             for (source, factor) in query.iter().filter(|(_, factor)| *factor > 0.0) {
@@ -214,9 +224,7 @@ impl PostingLists {
     pub fn weights(&self, target: u32, sources: &[u64]) -> Vec<f32> {
         let mut weights = Vec::with_capacity(sources.len());
         for source in sources {
-            let postings = self.postings_for(*source);
-            let found = postings.binary_search_by_key(&target, |(target, _)| *target);
-            weights.push(found.map_or(0.0, |index| postings[index].1));
+            weights.push(find_posting(&self.postings_for(*source), target).map_or(0.0, |(_, weight)| weight));
         }
         weights
     }
@@ -231,6 +239,10 @@ impl std::fmt::Debug for PostingLists {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("PostingLists").field("edges", &self.postings.len()).finish_non_exhaustive()
     }
+}
+
+fn find_posting(postings: &[(u32, f32)], target: u32) -> Option<(u32, f32)> {
+    postings.binary_search_by_key(&target, |(target, _)| *target).ok().map(|index| postings[index])
 }
 
 /// Merges sorted runs into ascending batches, each of which has all edges whose sources start with the same bits.

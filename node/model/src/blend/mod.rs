@@ -22,7 +22,7 @@ pub mod search;
 
 use crate::{
     ModelError,
-    arithmetic::{ln, power},
+    arithmetic::{ln, logarithms, power},
     check_shape,
 };
 use serde::{Deserialize, Serialize};
@@ -117,14 +117,18 @@ impl BlendChannel {
     /// Converts a score to nats. A score that is not finite gives 0.
     #[must_use]
     pub fn to_nats(&self, score: f32, history_len: usize) -> f64 {
-        if !score.is_finite() {
-            return 0.0;
-        }
+        let [nats] = self.all_to_nats([score], history_len);
+        nats
+    }
+
+    /// Returns [`Self::to_nats`] of each score. Per score, it is several times faster.
+    fn all_to_nats<const N: usize>(&self, scores: [f32; N], history_len: usize) -> [f64; N] {
         let divisor = if self.is_sum { history_len.max(1) as f64 } else { 1.0 };
-        let units = f64::from(score) / (divisor * f64::from(self.unit));
+        let unit = divisor * f64::from(self.unit);
+        let units = scores.map(|score| if score.is_finite() { f64::from(score) / unit } else { 0.0 });
         match self.scale {
             ScoreTransform::Linear => units,
-            ScoreTransform::Logarithm => ln(1.0 + units.max(0.0)),
+            ScoreTransform::Logarithm => logarithms(units.map(|units| 1.0 + units.max(0.0))),
         }
     }
 }
@@ -155,6 +159,31 @@ impl UserBlend<'_> {
     /// Returns [`ModelError::ShapeMismatch`] unless there is one score for each channel.
     pub fn score(&self, scores: &[f32]) -> Result<f32, ModelError> {
         Ok(self.contributions(scores)?.iter().sum::<f64>() as f32)
+    }
+
+    /// Returns the [`Self::score`] of each item. Each has `values_per_item` consecutive `values`, which begin with
+    /// the scores of the channels.
+    ///
+    /// # Panics
+    /// If an item has fewer values than there are channels.
+    #[must_use]
+    pub fn scores(&self, values: &[f32], values_per_item: usize) -> Vec<f32> {
+        const LANES: usize = 8;
+        assert!(values_per_item >= self.weights.len());
+        let mut blended = Vec::with_capacity(values.len() / values_per_item);
+        for group in values.chunks(LANES * values_per_item) {
+            // A sum of floats starts from negative zero.
+            let mut sums = [-0.0; LANES];
+            for (index, (channel, weight)) in self.blend.channels.iter().zip(&self.weights).enumerate() {
+                let scores: [f32; LANES] =
+                    std::array::from_fn(|lane| group.get(lane * values_per_item + index).copied().unwrap_or(0.0));
+                for (sum, nats) in sums.iter_mut().zip(channel.all_to_nats(scores, self.history_len)) {
+                    *sum += weight * nats;
+                }
+            }
+            blended.extend(sums[..group.len() / values_per_item].iter().map(|sum| *sum as f32));
+        }
+        blended
     }
 
     /// Returns each channel's contribution to the score in nats, for explanations.
@@ -274,6 +303,14 @@ mod tests {
                 shard_results.extend(user.top(all().filter(|(item, _)| shards[*item as usize] == shard), n).unwrap());
             }
             prop_assert_eq!(top_n(shard_results, n), unsharded);
+        }
+
+        #[test]
+        fn items_that_are_scored_together_get_the_bits_of_their_own_scores(items in items(), history_len in 0usize..300) {
+            let blend = blend();
+            let user = blend.for_user(history_len);
+            let alone = items.iter().map(|scores| user.score(scores).unwrap().to_bits());
+            prop_assert_eq!(Vec::from_iter(user.scores(items.as_flattened(), 3).into_iter().map(f32::to_bits)), Vec::from_iter(alone));
         }
 
         #[test]

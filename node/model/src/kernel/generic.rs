@@ -58,13 +58,18 @@ pub(crate) struct NormalEquations {
 
 impl NormalEquations {
     pub(crate) fn new(dim: usize) -> Self {
+        Self::for_rows(dim, PANEL_ROWS)
+    }
+
+    /// Creates the buffers for a system with at most `row_count` observed rows.
+    pub(crate) fn for_rows(dim: usize, row_count: usize) -> Self {
         let stride = super::stride(dim);
         Self {
             dim,
             stride,
             matrix: AlignedBuffer::zeroed(stride * stride),
             rhs: AlignedBuffer::zeroed(stride),
-            panel: AlignedBuffer::zeroed(PANEL_ROWS * stride),
+            panel: AlignedBuffer::zeroed(row_count.min(PANEL_ROWS) * stride),
         }
     }
 

@@ -31,13 +31,16 @@ enum ListWritePolicy {
 }
 
 /// Returns a new recommendation id. If the user consents, the page is queued under that id, or held until an event
-/// refers to it.
+/// refers to it. Nobody sees the list of a plain export, so its id is empty.
 pub(crate) fn record_recommendation(
     context: &QueryContext<'_, impl PipelineBackend>,
     query: &PreparedQuery,
     items: &[RecommendedItem],
     report: &mut QueryReport,
 ) -> String {
+    if context.detail == ResponseDetail::IdsOnly {
+        return String::new();
+    }
     let _span = TraceSpan::for_stage("record");
     let experiment = credited_arm(context, &query.user).map(|assignment| assignment.experiment.id);
     let is_shown_to_user = context.is_recommendation() && !context.is_preview && !items.is_empty();
@@ -68,12 +71,12 @@ fn is_chosen_by_page(context: &QueryContext<'_, impl PipelineBackend>) -> bool {
         && (names_items || context.lists_own_history() || request.exclude_ids.len() > MAX_SIGNED_EXCLUSIONS)
 }
 
-/// Returns the origin under which the results count the list. Nobody sees a plain export, a preview or an empty list.
+/// Returns the origin under which the results count the list. Nobody sees a preview or an empty list.
 fn origin_in_results(
     context: &QueryContext<'_, impl PipelineBackend>,
     items: &[RecommendedItem],
 ) -> Option<ListOrigin> {
-    if context.detail == ResponseDetail::IdsOnly || context.is_preview || items.is_empty() {
+    if context.is_preview || items.is_empty() {
         return None;
     }
     // In an experiment on all requests, an arm's scenario is added to every row, and must not merge their results.

@@ -1,7 +1,7 @@
 //! Stage: assembles the response, and adds the warnings that can only be given once the page is complete.
 
 use crate::backend::PipelineBackend;
-use crate::context::QueryContext;
+use crate::context::{QueryContext, ResponseDetail};
 use crate::cursor_token;
 use crate::page::{FinishedPage, item_ids};
 use crate::report::QueryReport;
@@ -24,6 +24,10 @@ pub(crate) fn build_response(
     let span = TraceSpan::for_stage("respond");
     span.record(Attribute::ModelVersion(query.user.model_version));
 
+    // An export has only first pages.
+    if context.detail != ResponseDetail::Full {
+        page.next_cursor = None;
+    }
     if let (Some(cursor), Some(source)) = (&mut page.next_cursor, &query.source_item) {
         cursor.source_item = Some(fingerprint(source.item_id.as_str()));
     }

@@ -266,6 +266,7 @@ pub(crate) async fn run_scan(
         grouping.context = scan.variant_context.cloned().map(Box::new);
     }
     let is_public = backend.needs_public_anonymity();
+    let bulk = backend.bulk_search();
     let read = ReplicaRead {
         shards: backend.collection().shards_in_keyspace(Keyspace::Items).map(|shard| shard.id).collect(),
         build_request: &|shards| {
@@ -278,6 +279,7 @@ pub(crate) async fn run_scan(
                 products: products.clone(),
                 formula: formula.clone(),
                 is_public,
+                bulk,
             })
         },
         extract_results: |response| match response {

@@ -21,7 +21,7 @@ use crate::slot_set::SlotSet;
 use docent_proto::internal::clicks::ClickResults;
 use docent_proto::internal::fingerprints::Fingerprints;
 use docent_proto::internal::query::EncodedQuery;
-use docent_proto::internal::shard::{RetrievalSource, SearchRequest, ShardHits};
+use docent_proto::internal::shard::{BulkSearch, RetrievalSource, SearchRequest, ShardHits};
 use docent_runtime::Deadline;
 use docent_scoring::terms::boost::BoostFactors;
 use docent_scoring::terms::clicks;
@@ -52,6 +52,8 @@ pub struct PreparedSearch {
     wants_served_list: bool,
     /// See [`SearchRequest::is_public`].
     is_public: bool,
+    /// Set only if the search can be part of a batch.
+    bulk: Option<BulkSearch>,
     deadline: Deadline,
 }
 
@@ -95,6 +97,7 @@ impl PreparedSearch {
         let formula = request.formula.map(|formula| FormulaEvaluator::new(*formula)).transpose()?;
         let n = MAX_HITS_PER_SHARD.min(request.n as usize);
         let scan_filter = request.scan_filter;
+        let bulk = request.bulk.filter(|_| source.model_version().is_some() && clicks.is_none());
         Ok(PreparedSearch {
             source,
             scan_filter,
@@ -104,6 +107,7 @@ impl PreparedSearch {
             clicks,
             wants_served_list,
             is_public,
+            bulk,
             deadline,
         })
     }
@@ -111,6 +115,11 @@ impl PreparedSearch {
     /// Returns the model version if all candidates come from a scan of its index. Only such searches can form a batch.
     pub fn scanned_version(&self) -> Option<u64> {
         self.source.model_version().filter(|_| self.clicks.is_none())
+    }
+
+    /// Returns true for a [`BulkSearch`] that can be part of a batch.
+    pub fn is_bulk(&self) -> bool {
+        self.bulk.is_some()
     }
 }
 
@@ -196,7 +205,7 @@ struct CandidateSet {
 
 impl ItemTable {
     /// Runs one round of each search, which gives it a result unless it needs more products. All must have the same
-    /// [`PreparedSearch::scanned_version`] and [`TableSearch::retrieval_limit`].
+    /// [`PreparedSearch::scanned_version`], [`PreparedSearch::is_bulk`] and [`TableSearch::retrieval_limit`].
     pub fn search(&self, batch: &mut [&mut TableSearch]) {
         let mut searches = Vec::with_capacity(batch.len());
         for search in batch {

@@ -7,7 +7,9 @@ mod several_shards;
 use super::*;
 use crate::algorithm::{ItemPayloadKind, LikeBucket, RetrievalRequest, Retriever};
 use docent_feedback::popularity_counts::{BucketCounts, PopularityCounts};
-use docent_proto::internal::shard::{PopularitySearch, RetrievalSource, SearchRequest, ShardExclusions, ShardHits};
+use docent_proto::internal::shard::{
+    BulkSearch, PopularitySearch, RetrievalSource, SearchRequest, ShardExclusions, ShardHits,
+};
 use docent_runtime::Deadline;
 use docent_shard::layout::record::encode;
 use docent_shard::lifecycle::split::SplitRecord;
@@ -277,11 +279,12 @@ fn search_request(source: RetrievalSource) -> SearchRequest {
         products: None,
         formula: None,
         is_public: false,
+        bulk: None,
     }
 }
 
 fn plain_search(query: &EncodedQuery) -> RetrievalRequest<'_> {
-    RetrievalRequest { query, exclude: &[], seen_fingerprints: &[], allowed_items: None }
+    RetrievalRequest { query, exclude: &[], seen_fingerprints: &[], allowed_items: None, sufficient_score: None }
 }
 
 #[test]
@@ -319,6 +322,17 @@ fn a_search_is_reused_only_for_the_same_query_exclusions_filter_and_length() {
 fn model_search(shard: &TestShard) -> TableSearch {
     let source = RetrievalSource::Model { version: 1, query: EncodedQuery::new(&1u8) };
     shard.start_search(search_request(source), Duration::from_secs(60))
+}
+
+#[test]
+fn the_result_of_a_bulk_search_is_not_cached() {
+    let shard = TestShard::new();
+    let received = shard.install_model();
+    let source = RetrievalSource::Model { version: 1, query: EncodedQuery::new(&1u8) };
+    let request = SearchRequest { bulk: Some(BulkSearch { sufficient_score: Some(0.0) }), ..search_request(source) };
+    shard.finish_search(shard.start_search(request, Duration::from_secs(60))).unwrap();
+    shard.finish_search(model_search(&shard)).unwrap();
+    assert_eq!(received.lock().search_count, 2);
 }
 
 #[test]

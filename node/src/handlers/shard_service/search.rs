@@ -121,7 +121,7 @@ impl ShardService {
     async fn schedule_round(&self, collection: CollectionId, queued: QueuedSearch) -> Result<TableSearch> {
         let priority = round_priority(&queued.table, &queued.search);
         // Only medium searches are batched. A long one would delay the rest of its batch, and a short one finishes
-        // sooner than a batch would form.
+        // sooner than a batch would form. A bulk search is never short, because a batch takes less CPU time.
         if priority == ScanPriority::Normal && queued.search.request.scanned_version().is_some() {
             return self.search_batcher.submit(collection, queued, &self.scan_pool, run_rounds).await;
         }
@@ -146,8 +146,8 @@ fn run_rounds(mut queue: Vec<QueuedSearch>) -> Vec<TableSearch> {
 }
 
 /// Searches with equal keys can share one pass over a table's rows.
-fn batch_key(search: &TableSearch) -> (Option<u64>, usize) {
-    (search.request.scanned_version(), search.retrieval_limit())
+fn batch_key(search: &TableSearch) -> (Option<u64>, bool, usize) {
+    (search.request.scanned_version(), search.request.is_bulk(), search.retrieval_limit())
 }
 
 /// Chooses where a round runs from its estimated cost, so that expensive searches do not delay ordinary ones.
@@ -161,7 +161,7 @@ fn round_priority(table: &ItemTable, search: &TableSearch) -> ScanPriority {
         // The first search in a window builds its ranking, for which all items are examined.
         RetrievalSource::Popular(PopularitySearch { window: Some(_), .. }) => ScanPriority::Low,
         RetrievalSource::Model { query, .. } if query.size_bytes() > LONG_QUERY_BYTES => ScanPriority::Low,
-        _ if table.is_partial_search(search) => ScanPriority::Normal,
+        _ if request.is_bulk() || table.is_partial_search(search) => ScanPriority::Normal,
         RetrievalSource::Popular(PopularitySearch { window: None, category: None, store_code: None })
             if request.scan_filter.is_none() =>
         {

@@ -95,15 +95,30 @@ pub(crate) fn score_shared_pairs(lists: &PostingLists, sources: &[(u64, f32)], i
 #[derive(Debug)]
 struct GraphIndex(PostingLists);
 
-impl ChannelIndex for GraphIndex {
-    fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
+impl GraphIndex {
+    fn score(&self, query: &CompositeQuery, items: &IndexedItems, targets: Option<&[u32]>) -> GraphSearch {
         let sources = query.history.sources();
         let weights = query.history_weights.iter().copied().chain(std::iter::repeat(1.0));
         let liked: Vec<(u64, f32)> = sources.liked.iter().copied().zip(weights).collect();
-        let [mut history, recent] = self.0.score_each([&liked, &query.recent[SHORT_TERM]]);
+        let [mut history, recent] = self.0.score_each([&liked, &query.recent[SHORT_TERM]], targets);
         self.0.subtract_dislikes(&mut history, sources.disliked, query.dislike_factor());
         let shared = query.is_public.then(|| score_shared_pairs(&self.0, &liked, items));
-        Box::new(GraphSearch { history, recent, shared })
+        GraphSearch { history, recent, shared }
+    }
+}
+
+impl ChannelIndex for GraphIndex {
+    fn search<'a>(&'a self, query: &'a CompositeQuery, items: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
+        Box::new(self.score(query, items, None))
+    }
+
+    fn search_among<'a>(
+        &'a self,
+        query: &'a CompositeQuery,
+        items: &'a IndexedItems,
+        numbers: &[u32],
+    ) -> Box<dyn ChannelSearch + 'a> {
+        Box::new(self.score(query, items, Some(numbers)))
     }
 
     fn edge_weights(&self, number: u32, sources: &[u64]) -> Option<Vec<f32>> {

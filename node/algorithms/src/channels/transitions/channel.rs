@@ -80,7 +80,16 @@ struct TransitionsIndex(PostingLists);
 
 impl ChannelIndex for TransitionsIndex {
     fn search<'a>(&'a self, query: &'a CompositeQuery, _: &'a IndexedItems) -> Box<dyn ChannelSearch + 'a> {
-        Box::new(TransitionsSearch(self.0.score_each(query.recent.each_ref().map(Vec::as_slice))))
+        Box::new(TransitionsSearch(self.0.score_each(query.recent.each_ref().map(Vec::as_slice), None)))
+    }
+
+    fn search_among<'a>(
+        &'a self,
+        query: &'a CompositeQuery,
+        _: &'a IndexedItems,
+        numbers: &[u32],
+    ) -> Box<dyn ChannelSearch + 'a> {
+        Box::new(TransitionsSearch(self.0.score_each(query.recent.each_ref().map(Vec::as_slice), Some(numbers))))
     }
 
     fn edge_weights(&self, number: u32, sources: &[u64]) -> Option<Vec<f32>> {

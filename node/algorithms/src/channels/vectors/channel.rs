@@ -68,6 +68,12 @@ impl VectorChannel {
         found.ok_or_else(|| Error::invalid("blend_with", format!("a graph filter cannot be blended with {name:?}")))
     }
 
+    /// Returns the number of nearest items that the channel first looks for, given a [`CandidateRequest::depth`]. The
+    /// last one shows whether the list ends in a tie.
+    pub(crate) fn first_scan_count(depth: usize) -> usize {
+        2 * depth + 1
+    }
+
     /// Decodes the global part of any vector model.
     pub(crate) fn load_parameters(global: &[u8]) -> Result<VectorParameters, PartFormatError> {
         let code = part::algorithm_code(global)?;
@@ -142,18 +148,25 @@ impl VectorSearch<'_> {
     fn nearest(&self, request: &CandidateRequest<'_>, count: usize) -> Result<Vec<Candidate>> {
         let vectors = &self.index.vectors;
         let hits = vectors.nearest(self.items, &self.query.vector, request.exclusions, count, request.is_exhaustive)?;
-        for (number, _) in &hits {
+        Ok(self.to_candidates(&hits))
+    }
+
+    fn to_candidates(&self, hits: &[(u32, f32)]) -> Vec<Candidate> {
+        for (number, _) in hits {
             self.items.prefetch(*number);
         }
-        Ok(hits.into_iter().map(|(number, score)| Candidate::new(self.items, number, score)).collect())
+        hits.iter().map(|(number, score)| Candidate::new(self.items, *number, *score)).collect()
     }
 }
 
 impl ChannelSearch for VectorSearch<'_> {
     fn propose(&self, request: &CandidateRequest<'_>) -> Result<Vec<CandidateList>> {
-        let capacity = 2 * request.depth;
-        let mut count = capacity + 1;
-        let mut nearest = self.nearest(request, count)?;
+        let mut count = VectorChannel::first_scan_count(request.depth);
+        let capacity = count - 1;
+        let mut nearest = match request.nearest_in_head {
+            Some(hits) => self.to_candidates(hits),
+            None => self.nearest(request, count)?,
+        };
         // The vector index breaks ties by id, and candidate lists by popularity. The list is therefore right only if
         // the search returned all items that tie with its last one. Cold-start items are not worth that: thousands of
         // them can share a vector, and only a job needs the same result on any number of nodes.
@@ -187,8 +200,11 @@ impl ChannelSearch for VectorSearch<'_> {
 
     fn score(&self, number: u32, scores: &mut ChannelScores) {
         let Some(row) = self.index.vectors.entry_row(self.items.entry(number)) else { return };
-        let inverse_row_norm = inverse_norm(&row);
         scores.inner_product = dot(&self.query.vector, &row);
+        if !self.query.needs_cosines() {
+            return;
+        }
+        let inverse_row_norm = inverse_norm(&row);
         scores.cosine = scores.inner_product * self.inverse_user_norm * inverse_row_norm;
         scores.recent_cosines =
             self.query.recent_directions.each_ref().map(|direction| dot(direction, &row) * inverse_row_norm);

@@ -17,7 +17,7 @@ use crate::channels::{Candidate, Channel};
 use crate::items::{IndexedItems, ItemEntry};
 use crate::part::{PartFormatError, VectorPart};
 use docent_index::ivf::NumberedRow;
-use docent_index::{Exclusions, ItemIndex, ItemSubset, SearchEngineKind};
+use docent_index::{Exclusions, ItemIndex, ItemSubset, SearchEngineKind, SearchHit, VectorQuery};
 use docent_model::arithmetic::dot;
 use docent_model::blend::top_n;
 use docent_placement::hash::fingerprint;
@@ -105,14 +105,13 @@ impl ItemVectors {
         count: usize,
         is_exhaustive: bool,
     ) -> Result<Vec<(u32, f32)>> {
-        if vector.iter().all(|value| *value == 0.0) {
+        if is_zero(vector) {
             return Ok(Vec::new());
         }
         let filtered_head = match self.search_scope(exclusions, is_exhaustive) {
             SearchScope::Head(head) => {
                 let hits = head.search_segment(vector, count, exclusions);
-                let hits = hits.map_err(|error| Error::invalid("vector", error.to_string()))?;
-                return Ok(hits.iter().map(|hit| (self.head_numbers[hit.row_index as usize], hit.score)).collect());
+                return Ok(self.number_head_hits(&hits.map_err(|error| Error::invalid("vector", error.to_string()))?));
             }
             SearchScope::FilteredHead(allowed) => {
                 Some(allowed.derive(&self.filtered_head_key, || self.build_filtered_head(items, allowed)))
@@ -123,6 +122,22 @@ impl ItemVectors {
             Exclusions { allowed_items: filtered_head.as_deref().or(exclusions.allowed_items), ..exclusions };
         let hits = self.all.nearest(&[vector], &[exclusions], count).swap_remove(0)?;
         Ok(hits.iter().filter_map(|hit| Some((items.number(&hit.id)?, hit.score))).collect())
+    }
+
+    /// Returns true if [`Self::nearest`] scans the head for this query, unless it is exhaustive.
+    pub(crate) fn scans_head(&self, query: &VectorQuery<'_>) -> bool {
+        !is_zero(query.vector) && matches!(self.search_scope(query.exclusions, false), SearchScope::Head(_))
+    }
+
+    /// Returns the results of [`Self::nearest`] for queries that [scan the head](Self::scans_head), which is read only
+    /// once. Returns `None` if any of them is invalid.
+    pub(crate) fn nearest_in_head(&self, queries: &[VectorQuery<'_>], count: usize) -> Option<Vec<Vec<(u32, f32)>>> {
+        let results = self.head.as_ref()?.search_segment_batch(queries, count).ok()?;
+        Some(results.iter().map(|hits| self.number_head_hits(hits)).collect())
+    }
+
+    fn number_head_hits(&self, hits: &[SearchHit]) -> Vec<(u32, f32)> {
+        hits.iter().map(|hit| (self.head_numbers[hit.row_index as usize], hit.score)).collect()
     }
 
     /// Returns the number of vectors that a search without a filter reads at most.
@@ -233,6 +248,10 @@ impl ItemVectors {
         self.set_visible(id, false);
         self.all.delete_item(id);
     }
+}
+
+fn is_zero(vector: &[f32]) -> bool {
+    vector.iter().all(|value| *value == 0.0)
 }
 
 /// Returns the rows that lie in the shard's slots. Trained items are numbered in this order.

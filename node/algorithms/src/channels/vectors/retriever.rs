@@ -377,6 +377,7 @@ mod tests {
             exclude: &[],
             seen_fingerprints: &[],
             allowed_items: None,
+            sufficient_score: None,
         };
         let hits = index.search(&[search], 50).remove(0).unwrap();
         hits.iter().map(|hit| format!("{} {}", hit.id, hit.score)).collect()
@@ -521,7 +522,13 @@ mod tests {
         let searches: Vec<RetrievalRequest<'_>> = vectors
             .iter()
             .chain([&another])
-            .map(|query| RetrievalRequest { query, exclude: &exclude, seen_fingerprints: &[], allowed_items: None })
+            .map(|query| RetrievalRequest {
+                query,
+                exclude: &exclude,
+                seen_fingerprints: &[],
+                allowed_items: None,
+                sufficient_score: None,
+            })
             .collect();
         let alone: Vec<_> = searches.iter().flat_map(|search| index.search(&[*search], 5)).collect();
         assert_eq!(alone.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, true, false, true, false]);

@@ -185,7 +185,7 @@ mod tests {
                 Ok(())
             }))
         });
-        assert_eq!(lists.unwrap().score_each([&[(7, 2.0)], &[(7, 3.0)]]).map(|scores| scores.get(0)), [2.0, 3.0]);
+        assert_eq!(lists.unwrap().score_each([&[(7, 2.0)], &[(7, 3.0)]], None).map(|scores| scores.get(0)), [2.0, 3.0]);
         assert_eq!(read_count.load(Ordering::Relaxed), 1);
     }
 }

@@ -61,8 +61,13 @@ impl TableSearch {
     }
 
     fn model_request<'a>(&'a self, query: &'a EncodedQuery, tier: BoostTier<'a>) -> RetrievalRequest<'a> {
-        let seen_fingerprints = self.seen.as_slice();
-        RetrievalRequest { query, exclude: &self.excluded_ids, seen_fingerprints, allowed_items: tier.items }
+        RetrievalRequest {
+            query,
+            exclude: &self.excluded_ids,
+            seen_fingerprints: self.seen.as_slice(),
+            allowed_items: tier.items,
+            sufficient_score: self.request.bulk.and_then(|bulk| bulk.sufficient_score),
+        }
     }
 }
 
@@ -102,7 +107,14 @@ impl ItemTable {
         let mut tier_results = Vec::new();
         for pass in requests.chunks(SEARCHES_PER_PASS) {
             check_deadline(deadline)?;
-            tier_results.extend(index.search(pass, searches[0].retrieval_limit()));
+            let limit = searches[0].retrieval_limit();
+            // Nobody repeats a bulk search, and its result would displace one that is used again.
+            let is_bulk = searches[0].request.is_bulk();
+            tier_results.extend(if is_bulk {
+                index.retriever().search(pass, limit)
+            } else {
+                index.search(pass, limit)
+            });
         }
 
         let searchable_count = index.retriever().len() as u64;

@@ -42,6 +42,7 @@ pub static HYBRID: CompositePreset = CompositePreset {
     ranker: RankerKind::Learned,
     extra_features: &[],
     candidates_per_list: 32,
+    candidates_per_pruned_list: 32,
     min_candidates_per_shard: 0,
     // On ID-only data the additional channels contribute nothing, and the blend is cheaper.
     id_only_replacement: Some("blend"),
@@ -56,6 +57,8 @@ pub static BLEND: CompositePreset = CompositePreset {
     ranker: RankerKind::Blend,
     extra_features: &[],
     candidates_per_list: 50,
+    // On gowalla, lists of twice this length change about one item in 75,000 of the users' top 20.
+    candidates_per_pruned_list: 25,
     min_candidates_per_shard: 50,
     id_only_replacement: None,
 };

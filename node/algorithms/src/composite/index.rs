@@ -301,6 +301,11 @@ impl CompositeIndex {
         LockedIndex { index: self, state: self.state.read() }
     }
 
+    /// Returns the length of a list of candidates for a response of `limit` items.
+    fn depth(&self, limit: usize) -> usize {
+        self.preset.depth(self.slot_count, limit, self.model.search_limits.is_pruned)
+    }
+
     fn scorer(&self, query: &CompositeQuery) -> RequestScorer<'_> {
         let mut scorer = RequestScorer::new(&self.model.ranker, ListKind::of(query), self.model.query_evidence(query));
         scorer.terms.disable(&self.disabled_scoring);
@@ -582,7 +587,7 @@ impl Retriever for CompositeIndex {
         /// One step down a tree takes about a nanosecond, which is this much work.
         const WORK_PER_SPLIT: usize = 64;
         let ModelRanker::Imported(_, imported) = &self.model.ranker else { return 0 };
-        let candidate_count = self.preset.channels.len() * self.preset.depth(self.slot_count, 0);
+        let candidate_count = self.preset.channels.len() * self.depth(0);
         WORK_PER_SPLIT * imported.trees.total_depth() * candidate_count
     }
 

@@ -65,7 +65,7 @@ impl CompositeIndex {
             let exclusions = Exclusions { fingerprints, ..search.exclusions };
             scans.push(VectorQuery { vector: &search.query.vector, exclusions });
         }
-        let count = VectorChannel::first_scan_count(self.preset.depth(self.slot_count, limit));
+        let count = VectorChannel::first_scan_count(self.depth(limit));
         // If one query is invalid, each makes its own scan, and only that one fails.
         let results = self.vectors.nearest_in_head(&scans, count).unwrap_or_default();
         for (search, nearest) in searches.iter_mut().zip(results) {
@@ -144,7 +144,7 @@ impl IndexSearch<'_> {
         excluded_or_own: &'r [u64],
         limit: usize,
     ) -> ChannelRequests<'r> {
-        let depth = self.index.preset.depth(self.index.slot_count, limit);
+        let depth = self.index.depth(limit);
         let without_own = Exclusions { fingerprints: excluded_or_own, ..exclusions };
         let mut new_to_user = CandidateRequest::new(self.items, without_own, depth, limit);
         new_to_user.replay_ms = self.query.counts_time_ms.filter(|_| self.items.is_in_training);

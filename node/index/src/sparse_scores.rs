@@ -1,27 +1,9 @@
 //! [`SparseScores`]: sums of scores for the few items that a query reaches.
 
-use std::cell::RefCell;
-
 /// The key of an unused slot.
 const EMPTY: u32 = u32::MAX;
 /// The number of sums that [`SparseScores::largest`] tests before it raises its threshold.
 const SELECTION_BLOCK_LEN: usize = 64;
-/// The number of emptied tables that a thread keeps, which is as many as one query uses at a time.
-const MAX_SPARE_TABLES: usize = 8;
-/// A table with more slots than this, which take half a megabyte, is not kept.
-const MAX_SPARE_SLOTS: usize = 1 << 16;
-
-thread_local! {
-    /// Emptying the used slots of a table costs far less than filling a new one, most of whose slots stay unused.
-    static SPARE_TABLES: RefCell<Vec<TableBuffers>> = const { RefCell::new(Vec::new()) };
-}
-
-/// The memory of a [`SparseScores`], with all slots unused.
-#[derive(Default)]
-struct TableBuffers {
-    slots: Vec<(u32, f32)>,
-    used_slots: Vec<u32>,
-}
 
 /// Accumulates scores by item number, in memory that is proportional to the number of additions and not to the number
 /// of items.
@@ -40,10 +22,8 @@ struct TableBuffers {
 /// ```
 #[derive(Debug, Clone)]
 pub struct SparseScores {
-    /// Pairs of a number and its score. Only the first `slot_count` are in use.
+    /// Pairs of a number and its score. The length is a power of two, and at least one slot is always unused.
     slots: Vec<(u32, f32)>,
-    /// A power of two. At least one of these slots is always unused.
-    slot_count: usize,
     /// Starts with the indexes of the used slots. It has a spare entry, so that it can be extended without a branch.
     used_slots: Vec<u32>,
     used_count: usize,
@@ -55,18 +35,14 @@ impl SparseScores {
     #[must_use]
     pub fn new(max_additions: usize, number_count: usize) -> SparseScores {
         let slot_count = (max_additions.saturating_mul(2).min(number_count) + 1).next_power_of_two();
-        let max_used_count = max_additions.min(number_count);
-        let spare = if slot_count <= MAX_SPARE_SLOTS { SPARE_TABLES.with_borrow_mut(Vec::pop) } else { None };
-        let TableBuffers { mut slots, mut used_slots } = spare.unwrap_or_default();
-        slots.resize(slot_count.max(slots.len()), (EMPTY, 0.0));
-        used_slots.resize((max_used_count + 1).max(used_slots.len()), 0);
-        SparseScores { slots, slot_count, used_slots, used_count: 0 }
+        let used_slots = vec![0; max_additions.min(number_count) + 1];
+        SparseScores { slots: vec![(EMPTY, 0.0); slot_count], used_slots, used_count: 0 }
     }
 
     /// Returns the slot that holds `number`, or the unused slot in which it belongs.
     #[inline]
     fn slot_index(&self, number: u32) -> usize {
-        let mask = self.slot_count - 1;
+        let mask = self.slots.len() - 1;
         let mut index = number as usize & mask;
         // Each of the two tests is unpredictable. A product keeps the compiler from giving each a branch of its own.
         while u64::from(self.slots[index].0 ^ number) * u64::from(self.slots[index].0 ^ EMPTY) != 0 {
@@ -97,9 +73,7 @@ impl SparseScores {
     /// Lowers the sum for `number` by `amount`, but not below 0.
     pub fn subtract_down_to_zero(&mut self, number: u32, amount: f32) {
         let index = self.slot_index(number);
-        if self.slots[index].0 == number {
-            self.slots[index].1 = (self.slots[index].1 - amount).max(0.0);
-        }
+        self.slots[index].1 = (self.slots[index].1 - amount).max(0.0);
     }
 
     /// Returns the sum for `number`, which is 0 if nothing was added.
@@ -139,25 +113,6 @@ impl SparseScores {
         keep_largest(&mut largest, count);
         largest.sort_unstable_by_key(descending_score);
         largest
-    }
-}
-
-impl Drop for SparseScores {
-    fn drop(&mut self) {
-        // After a panic, a slot may be used without being listed.
-        if self.slots.len() > MAX_SPARE_SLOTS || std::thread::panicking() {
-            return;
-        }
-        let mut buffers =
-            TableBuffers { slots: std::mem::take(&mut self.slots), used_slots: std::mem::take(&mut self.used_slots) };
-        for index in &buffers.used_slots[..self.used_count] {
-            buffers.slots[*index as usize] = (EMPTY, 0.0);
-        }
-        SPARE_TABLES.with_borrow_mut(|spares| {
-            if spares.len() < MAX_SPARE_TABLES {
-                spares.push(buffers);
-            }
-        });
     }
 }
 
@@ -212,18 +167,6 @@ mod tests {
 
     #[test]
     fn memory_follows_the_additions_and_not_the_items() {
-        assert!(SparseScores::new(100, 100_000_000).slot_count <= 256);
-    }
-
-    #[test]
-    fn a_table_that_reuses_memory_starts_empty() {
-        for number_count in [1_000, 10, 100] {
-            let mut scores = SparseScores::new(number_count, number_count);
-            assert!((0..1_000).all(|number| scores.get(number) == 0.0));
-            for number in 0..number_count as u32 {
-                scores.add(number, 1.0);
-            }
-            assert_eq!(scores.iter().count(), number_count);
-        }
+        assert!(SparseScores::new(100, 100_000_000).slots.len() <= 256);
     }
 }

@@ -8,7 +8,7 @@ use docent_types::CollectionId;
 use docent_types::collection::CollectionState;
 use docent_types::health::{HealthProblem, HealthProblemKind};
 use docent_types::metadata::{ClusterMetadata, JobState, ModelState, TrainingJob};
-use docent_types::quality::{BASELINE_METRICS, COMPARISON_METRIC, replay, scoring};
+use docent_types::quality::{BASELINE_METRICS, COMPARISON_METRIC, replay};
 use std::collections::BTreeMap;
 
 /// Returns the label that names a collection. There is none while the default collection is the only one.
@@ -93,7 +93,7 @@ fn add_models(page: &mut GaugePage, collection: &CollectionState, labels: &[(&st
         page.set("docent_model_ndcg", labels, *ndcg);
     }
     // A version that trails the baseline on purpose would raise an alert for as long as it is live.
-    if !model.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES)
+    if !model.choices().do_ratings_outweigh_likes()
         && let Some(ndcg) = model.metrics.get(baseline_metric)
     {
         page.set("docent_model_baseline_ndcg", labels, *ndcg);

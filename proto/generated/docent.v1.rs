@@ -2208,6 +2208,9 @@ pub struct Model {
     /// True for the version that was live before, to which a rollback returns.
     #[prost(bool, tag = "15")]
     pub is_rollback_target: bool,
+    /// The event types at which its lists aim, among those that its job found recently.
+    #[prost(string, repeated, tag = "16")]
+    pub goal_event_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Item vectors or a ranker that were trained elsewhere.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -62,6 +62,8 @@ enumerations! {
     /// How a candidate compares with the first. It is `better` if some interval lies above zero and none below, and
     /// `mixed` if there are both.
     CandidateVerdict: docent_types::comparison::CandidateVerdict;
+    /// What became of a version's sequence model. A `dropped` one was trained, and did not improve the ranking.
+    SequenceStatus: quality::sequence::SequenceStatus;
     /// Whether rows are of users or of items.
     Keyspace: shard::Keyspace;
     /// Lifecycle stage of a model. Replicas fetch a `validated` model, a `staged` one can be activated, the `live`

@@ -3,12 +3,14 @@
 use crate::external_schemas;
 use crate::model_uploads::ModelImport;
 use docent_types::Keyspace;
+use docent_types::job_choices::JobChoices;
 use docent_types::list_kind::ListKind;
 use docent_types::metadata::{self, ModelState};
 use docent_types::quality::COMPARISON_METRIC;
 use docent_types::quality::baselines::{BaselineComparison, BaselineScore};
 use docent_types::quality::headline::{BaselineVerdict, QualityHeadline};
 use docent_types::quality::lists::ListReport;
+use docent_types::quality::sequence::SequenceStatus;
 use docent_types::training::RawSettings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -45,6 +47,8 @@ pub struct Model {
     pub imported_ranker: Option<ModelImport>,
     /// Quality metrics, such as `ndcg@20`, and dataset counts.
     pub metrics: BTreeMap<String, f64>,
+    #[serde(default)]
+    pub choices: ModelChoices,
     /// The main quality figure beside its baselines. Absent if nothing was held out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quality: Option<ModelQuality>,
@@ -83,7 +87,8 @@ impl From<metadata::RegisteredModel> for Model {
             settings: (&model.settings).into(),
             quality: ModelQuality::from_metrics(&model.metrics, model.is_incremental()),
             lists: ListQuality::from_metrics(&model.metrics, model.is_incremental()),
-            metrics: model.metrics,
+            choices: ModelChoices::new(model.choices(), Vec::new()),
+            metrics: model.metrics.into(),
             created_ms: model.created_ms,
             parent: model.parent,
             held_back: None,
@@ -91,6 +96,56 @@ impl From<metadata::RegisteredModel> for Model {
             error: model.error,
             imported_vectors: model.settings.imports.vectors.map(Into::into),
             imported_ranker: model.settings.imports.ranker.map(Into::into),
+        }
+    }
+}
+
+/// What a version's job has decided from the data.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ModelChoices {
+    /// The event types at which its lists aim, among those that its job found recently.
+    pub goal_event_types: Vec<String>,
+    /// Postage, fees and the like, which lists leave out unless the schema's `ancillary_items` says otherwise.
+    pub ancillary_items: Vec<ModelAncillaryItem>,
+    /// Null if the algorithm has no optional sequence model.
+    #[schema(value_type = Option<external_schemas::SequenceStatus>)]
+    pub sequence_model: Option<SequenceStatus>,
+    /// The short memory by which popular items are ranked. Null if they need none.
+    pub popularity_half_life_hours: Option<u16>,
+    /// The weight of the scoring term `ratings`. Null if too few dislikes were held out.
+    pub rating_weight: Option<f32>,
+    /// Number of categories, tags and words whose items are lowered after a purchase.
+    pub ended_search_kinds: u64,
+    /// The fitted weights of similar items. Empty if they keep their defaults.
+    pub similarity_weights: BTreeMap<String, f32>,
+}
+
+/// An item or a product that accompanies orders or visits regardless of their contents.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ModelAncillaryItem {
+    /// The item's id, or the product's value of the product attribute.
+    pub id: String,
+    pub is_product: bool,
+    /// The share of the sampled orders or visits that have it.
+    pub share: f64,
+}
+
+impl ModelChoices {
+    /// `goal_event_types` also depend on the schema, so `choices` cannot tell them.
+    pub fn new(choices: &JobChoices, goal_event_types: Vec<String>) -> ModelChoices {
+        let ancillary_items = choices.orders.ancillary_items.iter().map(|item| ModelAncillaryItem {
+            id: item.name().to_owned(),
+            is_product: item.product_value().is_some(),
+            share: item.share,
+        });
+        ModelChoices {
+            goal_event_types,
+            ancillary_items: ancillary_items.collect(),
+            sequence_model: choices.sequence_model,
+            popularity_half_life_hours: choices.popularity_half_life_hours,
+            rating_weight: choices.ratings.map(|ratings| ratings.weight),
+            ended_search_kinds: choices.ended_search_kinds,
+            similarity_weights: choices.similarity_weights.clone(),
         }
     }
 }

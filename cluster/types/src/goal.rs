@@ -9,18 +9,9 @@ use crate::metadata::RegisteredModel;
 use crate::schema::{FeedbackKind, Schema, defaults};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 /// What a user does with an item this long after clicking on it is attributed to the list: seven days.
 pub const ATTRIBUTION_WINDOW_MS: i64 = 7 * 86_400_000;
-/// Followed by an event type, it names the metric with that type's number of recent likes.
-pub const RECENT_LIKES_METRIC_PREFIX: &str = "recent_likes.";
-/// The metric with the number of recent purchases that a backend has reported. A version has it only if they are enough
-/// to bound the weight of unnamed visitors.
-pub const REPORTED_PURCHASES_METRIC: &str = "reported_purchases";
-/// The metric with the [`OutcomeLevel`] of the goal, counted from 0. A version has it only if its recent likes, which
-/// include the claims of pages, suggest another goal than those that a backend has reported.
-pub const GOAL_LEVEL_METRIC: &str = "goal_level";
 /// After the event type in [`Schema::goal`], it makes the events' values the goal.
 const VALUE_SUFFIX: &str = ".value";
 /// Likes come in useful numbers if there are this many, or if they are the next percentage of all.
@@ -104,7 +95,7 @@ impl Schema {
 pub struct EventTypeRoles {
     /// Likes of this level or a higher one reach the goal.
     pub goal_level: OutcomeLevel,
-    /// True if the live version has [`REPORTED_PURCHASES_METRIC`].
+    /// True if the live version has [reported purchases](crate::job_choices::GoalEvidence::reported_purchases).
     pub has_reported_orders: bool,
     /// The types on whose trends the model was fitted, or `None` if all count.
     trend_types: Option<BTreeSet<String>>,
@@ -160,20 +151,15 @@ impl EventTypeRoles {
 
 impl RegisteredModel {
     fn event_roles(&self, schema: &Schema) -> EventTypeRoles {
-        let levels = [OutcomeLevel::Engagement, OutcomeLevel::Preference, OutcomeLevel::Purchase];
-        let chosen = self.metrics.get(GOAL_LEVEL_METRIC).and_then(|level| levels.get(*level as usize).copied());
-        let has_reported_orders = self.metrics.contains_key(REPORTED_PURCHASES_METRIC);
+        let goal = &self.choices().goal;
         EventTypeRoles {
-            has_reported_orders,
-            ..EventTypeRoles::new(schema, &self.recent_likes()).with_chosen_goal(chosen)
+            has_reported_orders: goal.reported_purchases.is_some(),
+            ..EventTypeRoles::new(schema, &self.recent_likes()).with_chosen_goal(goal.reported_level)
         }
     }
 
     fn recent_likes(&self) -> BTreeMap<&str, u64> {
-        let metrics = self.metrics.range::<str, _>((Bound::Included(RECENT_LIKES_METRIC_PREFIX), Bound::Unbounded));
-        metrics
-            .map_while(|(name, likes)| Some((name.strip_prefix(RECENT_LIKES_METRIC_PREFIX)?, *likes as u64)))
-            .collect()
+        self.choices().goal.recent_likes.iter().map(|(name, likes)| (name.as_str(), *likes)).collect()
     }
 }
 
@@ -191,14 +177,18 @@ impl CollectionState {
         self.live_model().is_some_and(|model| model.recent_likes().keys().any(|name| self.schema.is_purchase(name)))
     }
 
+    /// Returns the event types that reach the goal while a version is live, among those that its job found recently.
+    pub fn goal_event_types<'a>(&self, model: &'a RegisteredModel) -> Vec<&'a str> {
+        let roles = model.event_roles(&self.schema);
+        model.recent_likes().into_keys().filter(|name| roles.is_goal(&self.schema, name)).collect()
+    }
+
     /// Names the goal at which lists aim while a version is live, or returns `None` if its job counted no likes.
     pub fn describe_goal(&self, model: &RegisteredModel) -> Option<String> {
-        let recent_likes = model.recent_likes();
-        if recent_likes.is_empty() {
+        if model.choices().goal.recent_likes.is_empty() {
             return None;
         }
-        let roles = model.event_roles(&self.schema);
-        let names = Vec::from_iter(recent_likes.into_keys().filter(|name| roles.is_goal(&self.schema, name)));
+        let names = self.goal_event_types(model);
         Some(match &self.schema.goal {
             Some(goal) if names.is_empty() => format!("goal: {goal}, but the job found no recent event of that type"),
             Some(goal) => format!("goal: {goal}"),

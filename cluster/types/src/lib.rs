@@ -28,6 +28,7 @@
 //! | [`checkout`] | whether a `checkout` is a sale |
 //! | [`guest`] | user ids that stand for no single person |
 //! | [`goal`] | the outcome at which lists aim |
+//! | [`job_choices`] | what a training job has decided from its data |
 //! | [`anonymity`] | the minimum number of users behind what lists reveal |
 //! | [`personal_data`] | the attributes and the context that identify people |
 //! | [`query`], [`context`] | recommendation requests and responses |
@@ -114,6 +115,7 @@ pub mod history_list;
 pub mod id;
 pub mod import;
 pub mod item;
+pub mod job_choices;
 pub mod legacy;
 pub mod limits;
 pub mod line_marks;

@@ -190,8 +190,8 @@ pub struct RegisteredModel {
     pub parts: Vec<ModelPart>,
     /// The part that every node needs: the Gramian, category means and settings.
     pub global: ModelPart,
-    /// Held-out metrics (`recall@20`, ...) and counts.
-    pub metrics: BTreeMap<String, f64>,
+    /// Held-out metrics (`recall@20`, ...), counts, and the job's [choices](Self::choices).
+    pub metrics: crate::job_choices::VersionMetrics,
     /// The version that was live when it was registered. The one that it continues from is its setting `warm_from`.
     pub parent: Option<u64>,
     /// Registration time, by the proposer's clock.

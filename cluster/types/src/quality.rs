@@ -182,8 +182,8 @@ impl RegisteredModel {
         }
         notes.push(format!("algorithm: {title}"));
         notes.extend(imported_ranker::describe(&self.metrics).or_else(|| self.describe_ranker()));
-        notes.extend(sequence::describe(&self.metrics));
-        notes.extend(scoring::describe(&self.metrics));
+        notes.extend(self.choices().sequence_model.and_then(|status| sequence::describe(&self.metrics, status)));
+        notes.extend(scoring::describe(&self.metrics, self.choices()));
         Some(notes.join("; "))
     }
 
@@ -225,7 +225,7 @@ impl RegisteredModel {
         if exposure.is_worse() {
             return exposure.describe_order("the most popular items");
         }
-        if self.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES) {
+        if self.choices().do_ratings_outweigh_likes() {
             return None;
         }
         let headline = QualityHeadline::for_activation(&self.metrics, self.is_incremental());
@@ -437,7 +437,7 @@ mod tests {
             snapshot_positions: Vec::new(),
             parts: Vec::new(),
             global: part,
-            metrics: figures.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect(),
+            metrics: BTreeMap::from_iter(figures.iter().map(|(name, value)| ((*name).to_owned(), *value))).into(),
             parent: None,
             created_ms: 0,
             staged: Default::default(),
@@ -498,7 +498,7 @@ mod tests {
         let honest = staged(&measured(0.1, 1_000.0));
         let mut collection = catalog(0);
         assert!(collection.held_back_reason(&honest).is_some());
-        collection.models.get_mut(&5).unwrap().metrics.insert(SEEN_HOLDOUT_METRIC.to_owned(), 1.0);
+        collection.models.get_mut(&5).unwrap().metrics.extend([(SEEN_HOLDOUT_METRIC.to_owned(), 1.0)]);
         assert_eq!(collection.held_back_reason(&honest), None);
     }
 

@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The metric with a version's number of associations. It is absent if there are none.
-pub const ASSOCIATIONS_METRIC: &str = "variant_associations";
 /// The number of a page's items, and of a customer's purchases, whose associations a search reads.
 pub const MAX_CONTEXT_ITEMS: usize = 32;
 /// The start of a global part in which associations precede the algorithm's own bytes.

@@ -41,7 +41,7 @@ impl CollectionEditor<'_> {
             snapshot_positions: trained.snapshot_positions,
             parts: trained.parts,
             global: trained.global,
-            metrics: trained.metrics,
+            metrics: trained.metrics.into(),
             parent: self.collection.live.map(|live| live.version),
             created_ms: now_ms,
             staged: Default::default(),

@@ -13,7 +13,6 @@ use docent_serving::popularity::PopularityDecay;
 use docent_serving::shard_popularity::{ShardPopularity, may_be_truncated};
 use docent_types::collection::CollectionState;
 use docent_types::command::ItemCommand;
-use docent_types::quality::scoring::{POPULARITY_HALF_LIFE, RATINGS_OUTWEIGH_CHOICES};
 use docent_types::{Keyspace, Result, ShardId, codec};
 use futures::future::{join_all, try_join_all};
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,8 +120,8 @@ impl PopularityRefresher {
         table.advance_to(now_ms);
         table.set_anonymity_threshold(collection.schema.anonymity_threshold);
         let live = collection.live_model();
-        let half_life_hours = live.and_then(|model| model.metrics.get(POPULARITY_HALF_LIFE));
-        table.set_short_memory(half_life_hours.and_then(|hours| PopularityDecay::from_half_life(*hours as u16)));
+        let half_life_hours = live.and_then(|model| model.choices().popularity_half_life_hours);
+        table.set_short_memory(half_life_hours.and_then(PopularityDecay::from_half_life));
         let handover = RetiredCountSources::new(&collection, table);
         let user_shards = collection.shards_in_keyspace(Keyspace::Users).map(|shard| shard.id);
         let fetches = user_shards
@@ -134,7 +133,7 @@ impl PopularityRefresher {
         }
         let is_complete = results.iter().all(Result::is_ok) && handover_result.is_ok();
         block_in_place_if(table.has_many_unpublished_counts(), || table.publish_changed_counts());
-        table.refit_click_model(live.is_some_and(|model| model.metrics.contains_key(RATINGS_OUTWEIGH_CHOICES)));
+        table.refit_click_model(live.is_some_and(|model| model.choices().do_ratings_outweigh_likes()));
         for local in &item_replicas {
             local.items.serving.titles().clear_if_idle(now_ms);
             local.items.serving.record_count_fetch_round(is_complete);

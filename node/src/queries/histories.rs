@@ -27,7 +27,6 @@ use docent_serving::products::ProductDirectory;
 use docent_serving::scan_pool::{ScanPool, ScanPriority};
 use docent_shard::ApplyEffects;
 use docent_store::ShardView;
-use docent_types::ancillary::SAMPLED_ORDERS_METRIC;
 use docent_types::context::ContextFeature;
 use docent_types::guest::guest_order_number;
 use docent_types::schema::Schema;
@@ -119,7 +118,7 @@ impl HistoryReader {
     /// Returns true if the lists of model `version` limit earlier purchases.
     pub(crate) fn limits_repeats(&self, version: u64) -> bool {
         let state = self.collection.state();
-        state.models.get(&version).is_some_and(|model| model.metrics.contains_key(SAMPLED_ORDERS_METRIC))
+        state.models.get(&version).is_some_and(|model| model.choices().orders.sampled_orders > 0)
     }
 
     /// Returns the newest schema, after waiting briefly for `min_revision`, which the calling gateway has already seen.

@@ -28,13 +28,13 @@ use docent_types::collection::{CollectionState, CollectionView};
 use docent_types::comparison::{CandidateModel, Comparison};
 use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelPart, ProgressSample, TrainingJob};
 use docent_types::model_import::{ModelImportKind, SEEN_HOLDOUT_METRIC};
-use docent_types::quality::{BASELINE_METRICS, HOLDOUT_START_METRIC, LIVE_COMPARISON_METRICS, scoring};
+use docent_types::quality::{BASELINE_METRICS, HOLDOUT_START_METRIC, LIVE_COMPARISON_METRICS};
 use docent_types::schedule::ACCEPTED_EVENTS_METRIC;
 use docent_types::schema::Schema;
 use docent_types::training::{
     AlgorithmRegistry, AlgorithmSettings, DatasetSize, HoldoutSplit, TrainSettings, TrainingDataLimits,
 };
-use docent_types::variant_fit::{ASSOCIATIONS_METRIC, VariantAssociations};
+use docent_types::variant_fit::VariantAssociations;
 use docent_types::{CollectionId, Error, ErrorKind, Keyspace, LogPosition, NodeId, Result, SLOTS, SlotRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -360,23 +360,23 @@ impl JobRunner {
         let mut model = to_trained_model(self.node, input.snapshot_positions.clone(), &result, global_hash)?;
         if let Some(comparison) = &comparison {
             let algorithm = &training.plan.settings.algorithm.name;
+            model.metrics.extend(result.choices.to_metrics());
             return comparison.judge_trained(algorithm, &model).await.map(JobUpdate::Compared);
         }
-        let rule_count: usize = associations.rules.values().map(BTreeMap::len).sum();
-        if rule_count > 0 {
+        let mut choices = result.choices;
+        choices.variant_associations = associations.rules.values().map(|rules| rules.len() as u64).sum();
+        if choices.variant_associations > 0 {
             let global = associations.prepend_to(&result.global);
             model.global.hash = self.part_store.put(&global)?;
             model.global.bytes = global.len() as u64;
-            model.metrics.insert(ASSOCIATIONS_METRIC.to_owned(), rule_count as f64);
         }
         if job.settings.algorithm.is_incremental()
             && let Some(version) = job.settings.algorithm.warm_from()
             && let Some(parent) = view.collection.models.get(&version)
         {
-            for name in scoring::INHERITED_METRICS {
-                model.metrics.extend(parent.metrics.get(name).map(|value| (name.to_owned(), *value)));
-            }
+            choices.inherit_from(parent.choices());
         }
+        model.metrics.extend(choices.to_metrics());
         if may_have_seen_holdout(&job.settings, &model.metrics) {
             model.metrics.insert(SEEN_HOLDOUT_METRIC.to_owned(), 1.0);
         }
@@ -523,8 +523,7 @@ fn live_baseline(
         algorithm: live.settings.algorithm.name.clone(),
         snapshot_positions,
         trained_until_ms: live.settings.imports.trained_until_ms(),
-        rating_weight: live.metrics.get(scoring::RATING_WEIGHT).map(|weight| *weight as f32),
-        ratings_outweigh_choices: live.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES),
+        ratings: live.choices().ratings,
     })
 }
 

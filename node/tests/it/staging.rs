@@ -32,7 +32,7 @@ fn model(version: u64, state: ModelState, bytes: u64) -> RegisteredModel {
         snapshot_positions: Vec::new(),
         parts: vec![part.clone()],
         global: part,
-        metrics: BTreeMap::new(),
+        metrics: BTreeMap::new().into(),
         parent: None,
         created_ms: 0,
         staged: BTreeSet::new(),

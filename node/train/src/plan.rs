@@ -6,6 +6,7 @@ use crate::{
 };
 use bytes::Bytes;
 use docent_model::evaluation::EvaluationReport;
+use docent_types::job_choices::{JobChoices, RatingChoice};
 use docent_types::model_import::ModelImport;
 use docent_types::training::AlgorithmSettings;
 use serde::{Deserialize, Serialize};
@@ -268,10 +269,8 @@ pub struct LiveBaseline {
     pub snapshot_positions: Vec<u64>,
     /// If it has imports, their trainers may also have seen any event before this time, in Unix milliseconds.
     pub trained_until_ms: Option<i64>,
-    /// The weight of its term `ratings`, if it has fitted one.
-    pub rating_weight: Option<f32>,
-    /// Whether its job found that what users rate only tells what they were shown.
-    pub ratings_outweigh_choices: bool,
+    /// How it weighs ratings, if its job has fitted that.
+    pub ratings: Option<RatingChoice>,
 }
 
 /// A paired comparison of the new model with the live version.
@@ -547,6 +546,7 @@ pub struct JobResult {
     pub baseline: Option<PopularityBaseline>,
     /// Algorithm-specific metrics by name.
     pub metrics: BTreeMap<String, f64>,
+    pub choices: JobChoices,
     /// The size of the published model's training data.
     pub counts: DatasetCounts,
     /// The loss after each epoch of the published model.

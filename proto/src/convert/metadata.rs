@@ -163,7 +163,7 @@ impl From<&RegisteredModel> for v1::Model {
             state: model_state_name(model.state).to_owned(),
             job: model.job,
             settings: Some((&model.settings).into()),
-            metrics: model.metrics.clone(),
+            metrics: (*model.metrics).clone(),
             created_ms: model.created_ms,
             parts: model.parts.iter().map(Into::into).collect(),
             global: Some((&model.global).into()),
@@ -175,6 +175,7 @@ impl From<&RegisteredModel> for v1::Model {
             held_back: String::new(),
             comparison: String::new(),
             is_rollback_target: false,
+            goal_event_types: Vec::new(),
         }
     }
 }

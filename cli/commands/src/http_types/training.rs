@@ -6,12 +6,13 @@ use crate::model_summary;
 use docent_api::comparisons::{CandidateList, ComparedUser, Comparison, ComparisonFigure, ComparisonReport};
 use docent_api::jobs::{Job, JobProgress};
 use docent_api::model_uploads::ModelImport;
-use docent_api::models::{ListQuality, Model, ModelPart, ModelQuality};
+use docent_api::models::{ListQuality, Model, ModelChoices, ModelPart, ModelQuality};
 use docent_api::schedules::Schedule;
 use docent_api::studies::{SearchRangeSpec, Study, Trial};
 use docent_proto::convert::metadata::settings_from_proto;
 use docent_proto::v1;
 use docent_types::comparison::CandidateInput;
+use docent_types::job_choices::JobChoices;
 use jiff::SignedDuration;
 
 /// Converts a training job. Its progress history is omitted, because the console presents it.
@@ -94,6 +95,7 @@ pub fn model(model: &v1::Model) -> Result<Model> {
         settings: settings_from_proto(model.settings.as_ref()),
         quality: ModelQuality::from_metrics(&model.metrics, model_summary::is_incremental(model)),
         lists: ListQuality::from_metrics(&model.metrics, model_summary::is_incremental(model)),
+        choices: ModelChoices::new(&JobChoices::from_metrics(&model.metrics), model.goal_event_types.clone()),
         metrics: model.metrics.clone(),
         created_ms: model.created_ms,
         parts: convert_all(&model.parts, model_part)?,

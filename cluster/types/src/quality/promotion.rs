@@ -6,7 +6,6 @@
 
 use super::{
     BASELINE_METRICS, COMPARISON_METRIC, MIN_COMPARED_USERS, QualityVerdict, SIGNIFICANCE_STANDARD_ERRORS, replay,
-    scoring,
 };
 use crate::metadata::RegisteredModel;
 use crate::model_import::ModelImportKind;
@@ -114,9 +113,8 @@ pub(super) fn review(model: &RegisteredModel, live: &RegisteredModel, measured: 
 /// Returns true if users rate whatever they are shown, and were mostly shown Docent's lists. Predicting their likes
 /// then means repeating the live version, whose mistakes the new ratings are there to correct.
 fn is_retrained_on_own_ratings(model: &RegisteredModel, live: &RegisteredModel) -> bool {
-    let follows_ratings = |version: &RegisteredModel| version.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES);
-    follows_ratings(model)
-        && follows_ratings(live)
+    model.choices().do_ratings_outweigh_likes()
+        && live.choices().do_ratings_outweigh_likes()
         && has_same_settings(model, live)
         && model.holdout_exposure().recommended_share > 0.5
 }
@@ -124,10 +122,11 @@ fn is_retrained_on_own_ratings(model: &RegisteredModel, live: &RegisteredModel) 
 /// Returns true if the version gives up NDCG on purpose, by weighing ratings more than the live one. A broken model
 /// also finds nothing personal in users' choices, so the live version must not have found that either.
 fn is_loss_due_to_ratings(model: &RegisteredModel, live: &RegisteredModel) -> bool {
-    let [weight, live_weight] = [model, live].map(|version| version.metric(scoring::RATING_WEIGHT).unwrap_or(0.0));
+    let [weight, live_weight] =
+        [model, live].map(|version| version.choices().ratings.map_or(0.0, |ratings| ratings.weight));
     let is_live_personal = PopularityComparison::on_holdout(live).is_some_and(PopularityComparison::has_clear_gain);
     let orders_shown_items_worse = model.live_comparison().is_some_and(|paired| paired.exposure.is_worse());
-    model.metrics.contains_key(scoring::RATINGS_OUTWEIGH_CHOICES)
+    model.choices().do_ratings_outweigh_likes()
         && weight > live_weight
         && !is_live_personal
         && !orders_shown_items_worse
@@ -226,6 +225,7 @@ fn broken_data_reason(model: &RegisteredModel, live: &RegisteredModel) -> Option
 mod tests {
     use super::*;
     use crate::collection::CollectionState;
+    use crate::job_choices::{JobChoices, RatingChoice};
     use crate::quality::tests::{beside, catalog, measured, staged};
 
     /// Returns a version with these NDCGs in its own evaluation and in the paired one. The most popular items have 0.05
@@ -240,7 +240,13 @@ mod tests {
     }
 
     fn with_metric(mut model: RegisteredModel, name: &str, value: f64) -> RegisteredModel {
-        model.metrics.insert(name.to_owned(), value);
+        model.metrics.extend([(name.to_owned(), value)]);
+        model
+    }
+
+    fn with_ratings(mut model: RegisteredModel, weight: f32, outweighs_likes: bool) -> RegisteredModel {
+        let choices = JobChoices { ratings: Some(RatingChoice { weight, outweighs_likes }), ..JobChoices::default() };
+        model.metrics.extend(choices.to_metrics());
         model
     }
 
@@ -289,10 +295,9 @@ mod tests {
 
     #[test]
     fn ratings_excuse_a_collapse_only_against_an_impersonal_version_that_weighs_them_less() {
-        let model = with_metric(retrained(0.01, 0.01, 1_010.0), scoring::RATINGS_OUTWEIGH_CHOICES, 1.0);
-        let model = with_metric(model, scoring::RATING_WEIGHT, 32.0);
+        let model = with_ratings(retrained(0.01, 0.01, 1_010.0), 32.0, true);
         for (live_ndcg, live_weight, expected) in [(0.05, 0.0, false), (0.2, 0.0, true), (0.05, 32.0, true)] {
-            let live = with_metric(retrained(live_ndcg, 0.2, 1_000.0), scoring::RATING_WEIGHT, live_weight);
+            let live = with_ratings(retrained(live_ndcg, 0.2, 1_000.0), live_weight, false);
             let mut collection = catalog(0);
             collection.models.get_mut(&5).unwrap().metrics = live.metrics;
             assert_eq!(collection.held_back_reason(&model).is_some(), expected, "{live_ndcg} and {live_weight}");
@@ -301,7 +306,7 @@ mod tests {
 
     #[test]
     fn ratings_of_the_live_versions_lists_do_not_hold_its_retraining_back() {
-        let follows_ratings = |model| with_metric(model, scoring::RATINGS_OUTWEIGH_CHOICES, 1.0);
+        let follows_ratings = |model| with_ratings(model, 1.0, true);
         let mut collection = catalog(0);
         collection.models.get_mut(&5).unwrap().metrics = follows_ratings(retrained(0.2, 0.2, 1_000.0)).metrics;
         for (recommended_share, expected) in [(0.9, false), (0.1, true)] {
@@ -314,7 +319,9 @@ mod tests {
     #[test]
     fn a_version_from_before_the_upgrade_keeps_its_verdict() {
         let mut model = retrained(0.2, 0.15, 1_010.0);
-        model.metrics.remove(RULES_METRIC);
+        let mut metrics = std::collections::BTreeMap::from(model.metrics);
+        metrics.remove(RULES_METRIC);
+        model.metrics = metrics.into();
         assert!(is_held_back(&model));
     }
 }

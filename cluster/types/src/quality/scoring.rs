@@ -1,5 +1,6 @@
 //! The metrics that say how a job has limited the scoring terms, and what it could not replay.
 
+use crate::job_choices::{JobChoices, RatingChoice};
 use std::collections::BTreeMap;
 
 /// The log odds that an item loses if it has had time to collect likes, and has at most two.
@@ -10,25 +11,12 @@ pub const WEIGHT_PREFIX: &str = "scoring.weight.";
 pub const NOT_REPLAYED_PREFIX: &str = "scoring.not_replayed.";
 /// About how many items without likes exceeded the limit of the replay.
 pub const OMITTED_ITEMS: &str = "scoring.omitted_items";
-/// The weight of the term `ratings`.
-pub const RATING_WEIGHT: &str = "ratings.weight";
-/// The number of users with both likes and dislikes in the holdout, the weight of the term `ratings`, and the share of
-/// their pairs of a like and a dislike that are in the right order, with the term and without it.
-pub const RATING_METRICS: [&str; 4] = ["ratings.users", RATING_WEIGHT, "ratings.auc", "ratings.auc_without"];
-/// Present if held-out likes only tell what was shown, so that a low NDCG is no evidence against the version. Jobs
-/// record it from format 35 on.
-pub const RATINGS_OUTWEIGH_CHOICES: &str = "ratings.outweigh_choices";
-/// The half-life in hours of the short memory by which popular items are ranked while the version is live. It is absent
-/// if the slow decay alone does as well.
-pub const POPULARITY_HALF_LIFE: &str = "popularity.half_life_hours";
-/// The number of categories, tags and words whose items the term `ended_search` lowers after a purchase, if any.
-pub const ENDED_SEARCH_KINDS: &str = "ended_search.kinds";
-/// The metrics that an incremental version takes from its parent, whose ranker it keeps.
-pub const INHERITED_METRICS: [&str; 4] =
-    [RATING_WEIGHT, RATINGS_OUTWEIGH_CHOICES, POPULARITY_HALF_LIFE, ENDED_SEARCH_KINDS];
+/// The number of users with both likes and dislikes in the holdout, and the share of their pairs of a like and a dislike
+/// that are in the right order, with the term `ratings` and without it.
+pub const RATING_METRICS: [&str; 3] = ["ratings.users", "ratings.auc", "ratings.auc_without"];
 
 /// Returns the notes for a version's summary.
-pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Vec<String> {
+pub(super) fn describe(metrics: &BTreeMap<String, f64>, choices: &JobChoices) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some(penalty) = metrics.get(UNLIKED_PENALTY).filter(|penalty| **penalty > 0.0) {
         notes.push(format!(
@@ -43,23 +31,23 @@ pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Vec<String> {
             notes.push(format!("the scoring term {term} made held-out lists worse, so it {change}"));
         }
     }
-    match RATING_METRICS.map(|name| metrics.get(name)) {
-        [Some(users), Some(weight), Some(auc), Some(without)] => notes.push(format!(
+    match (RATING_METRICS.map(|name| metrics.get(name)), choices.ratings) {
+        ([Some(users), Some(auc), Some(without)], Some(RatingChoice { weight, .. })) => notes.push(format!(
             "ratings have the weight {weight}: a held-out like outranks a dislike in {:.1} % of the pairs of {users} \
              users, and in {:.1} % without them",
             100.0 * auc,
             100.0 * without
         )),
-        [Some(_), ..] => notes.push("ratings have no weight, because too few dislikes were held out".to_owned()),
+        ([Some(_), ..], _) => notes.push("ratings have no weight, because too few dislikes were held out".to_owned()),
         _ => {}
     }
-    if metrics.contains_key(RATINGS_OUTWEIGH_CHOICES) {
+    if choices.do_ratings_outweigh_likes() {
         notes.push("what users rate follows only what they are shown, so NDCG does not judge this version".to_owned());
     }
-    if let Some(hours) = metrics.get(POPULARITY_HALF_LIFE) {
+    if let Some(hours) = choices.popularity_half_life_hours {
         notes.push(format!("new visitors follow the latest likes, so popular items use a half-life of {hours} hours"));
     }
-    if metrics.contains_key(ENDED_SEARCH_KINDS) {
+    if choices.ended_search_kinds > 0 {
         notes.push("buyers of some kinds of items do not come back for another, so a purchase lowers them".to_owned());
     }
     let not_replayed: Vec<&str> =
@@ -80,7 +68,7 @@ mod tests {
     #[test]
     fn a_summary_names_the_terms_that_were_limited_or_not_replayed() {
         let metrics = [("scoring.weight.a", 0.0), ("scoring.weight.b", 1.0), ("scoring.not_replayed.c", 1.0)];
-        let notes = describe(&metrics.map(|(name, value)| (name.to_owned(), value)).into());
+        let notes = describe(&metrics.map(|(name, value)| (name.to_owned(), value)).into(), &JobChoices::default());
         let switched_off = "the scoring term a made held-out lists worse, so it is switched off";
         assert_eq!(notes, [switched_off, "scoring terms that were not replayed: c"]);
     }

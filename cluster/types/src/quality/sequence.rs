@@ -1,10 +1,9 @@
 //! What a training job did about its optional sequence model, as metrics of the version and in words.
 
 use super::SIGNIFICANCE_STANDARD_ERRORS;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The [`SequenceStatus`], as its number.
-pub const STATUS: &str = "sequence.status";
 /// The number of training events of users whose events have an order.
 pub const ORDERED_EVENTS: &str = "sequence.ordered_events";
 /// The number of events that the evaluated model predicted in each epoch: the newest that the budget allows.
@@ -17,7 +16,8 @@ pub const CPU_SECONDS: &str = "sequence.cpu_seconds";
 pub const GAIN_METRICS: [&str; 2] = ["sequence.gain", "sequence.gain.standard_error"];
 
 /// Whether a version has a sequence model, and why not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum SequenceStatus {
     /// The budget was 0.
     Disabled = 0,
@@ -32,24 +32,18 @@ pub enum SequenceStatus {
 }
 
 impl SequenceStatus {
-    /// Returns the status in a version's metrics, or `None` if its job did not consider a sequence model.
-    pub fn from_metrics(metrics: &BTreeMap<String, f64>) -> Option<SequenceStatus> {
-        let number = *metrics.get(STATUS)?;
+    /// Returns the status that is stored as this number.
+    pub(crate) fn from_number(number: u64) -> Option<SequenceStatus> {
         let all = [Self::Disabled, Self::Kept, Self::Dropped, Self::TooFewEvents, Self::OverBudget];
-        all.into_iter().find(|status| f64::from(*status as u8) == number)
-    }
-
-    /// Stores the status in a version's metrics.
-    pub fn record(self, metrics: &mut BTreeMap<String, f64>) {
-        metrics.insert(STATUS.to_owned(), f64::from(self as u8));
+        all.into_iter().find(|status| *status as u64 == number)
     }
 }
 
 /// Says whether the sequence model was kept, dropped or skipped, and why.
-pub(super) fn describe(metrics: &BTreeMap<String, f64>) -> Option<String> {
+pub(super) fn describe(metrics: &BTreeMap<String, f64>, status: SequenceStatus) -> Option<String> {
     let [gain, error] = GAIN_METRICS.map(|name| metrics.get(name).copied().unwrap_or_default());
     let gain = format!("{gain:+.4} ±{:.4}", SIGNIFICANCE_STANDARD_ERRORS * error);
-    let outcome = match SequenceStatus::from_metrics(metrics)? {
+    let outcome = match status {
         SequenceStatus::Disabled => "skipped, because its budget is 0".to_owned(),
         SequenceStatus::Kept => {
             let events = metrics.get(TRAINED_EVENTS).map(|count| format!(" on {count} events")).unwrap_or_default();
@@ -73,8 +67,7 @@ mod tests {
     #[test]
     fn every_status_is_described_with_its_reason() {
         let values = [(ORDERED_EVENTS, 900.0), (EPOCHS, 20.0), (CPU_SECONDS, 310.0), (GAIN_METRICS[0], 0.004)];
-        let mut metrics: BTreeMap<String, f64> = values.map(|(name, value)| (name.to_owned(), value)).into();
-        assert_eq!(describe(&metrics), None);
+        let metrics: BTreeMap<String, f64> = values.map(|(name, value)| (name.to_owned(), value)).into();
         for (status, words) in [
             (SequenceStatus::Disabled, "skipped, because its budget is 0"),
             (SequenceStatus::Kept, "kept, after 20 epochs: +0.0040"),
@@ -82,8 +75,7 @@ mod tests {
             (SequenceStatus::TooFewEvents, "skipped, because 900 ordered events"),
             (SequenceStatus::OverBudget, "at least 310 CPU seconds"),
         ] {
-            status.record(&mut metrics);
-            assert!(describe(&metrics).unwrap().contains(words), "{status:?}");
+            assert!(describe(&metrics, status).unwrap().contains(words), "{status:?}");
         }
     }
 }

@@ -25,8 +25,6 @@ use fitted::{MAX_COMPARED_FIELDS, PairFeatures, SimilarityParameters, Similarity
 use serde::{Deserialize, Serialize};
 use time_on_offer::ChanceDiscount;
 
-/// Precedes the name of a fitted parameter in a job's metrics, which carry it through checkpoints to the refit.
-pub(super) const WEIGHT_METRIC_PREFIX: &str = "similar.weight.";
 /// The name of the parameter that holds [`CatalogAtTraining::trial_pages`].
 pub(super) const TRIAL_PAGES: &str = "trial_pages";
 /// The name of the parameter that is 1 if a query by content alone weighs rare terms as a catalog without likes does.

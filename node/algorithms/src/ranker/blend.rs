@@ -184,10 +184,8 @@ pub(crate) fn fit_blend(
     metrics.insert("blend.fit.standard_error".to_owned(), gain.standard_error());
     metrics.insert("blend.fit.required_gain".to_owned(), required_gain);
     let mut fitted = FittedRanker {
-        metrics,
         standalone_gains: algorithm_names.into_iter().zip(gains.iter().map(NdcgGain::mean)).collect(),
-        ranker: ModelRanker::from_blend(blend),
-        cross_fitted: cross_fitted.map(ModelRanker::from_blend),
+        ..FittedRanker::new(ModelRanker::from_blend(blend), cross_fitted.map(ModelRanker::from_blend), metrics)
     };
     if let Some(ratings) = ratings {
         fit_rating_weight(&mut fitted, users, ratings, threads);

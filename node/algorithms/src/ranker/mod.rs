@@ -40,6 +40,7 @@ pub use travel_range::TravelSample;
 use docent_model::blend::Blend;
 use docent_scoring::{TermParameters, plan};
 use docent_train::message::AlgorithmMessage;
+use docent_types::job_choices::RatingChoice;
 use docent_types::quality::scoring;
 use features::ExtraFeature;
 use serde::{Deserialize, Serialize};
@@ -157,9 +158,24 @@ pub(crate) struct FittedRanker {
     pub(crate) metrics: BTreeMap<String, f64>,
     /// By how much the NDCG@20 of a channel alone exceeds that of the ranker, by the name of the channel's algorithm.
     pub(crate) standalone_gains: BTreeMap<String, f64>,
+    pub(crate) ratings: Option<RatingChoice>,
+    /// See [`docent_types::job_choices::JobChoices::popularity_half_life_hours`].
+    pub(crate) popularity_half_life_hours: Option<u16>,
 }
 
 impl FittedRanker {
+    fn new(ranker: ModelRanker, cross_fitted: [ModelRanker; 2], metrics: BTreeMap<String, f64>) -> FittedRanker {
+        let standalone_gains = BTreeMap::new();
+        FittedRanker {
+            ranker,
+            cross_fitted,
+            metrics,
+            standalone_gains,
+            ratings: None,
+            popularity_half_life_hours: None,
+        }
+    }
+
     /// Gives the published and the cross-fitted rankers the same parameters of the model terms.
     fn set_terms(&mut self, terms: &TermParameters) {
         for ranker in self.cross_fitted.iter_mut().chain([&mut self.ranker]) {

@@ -6,8 +6,9 @@ use super::{FittedRanker, ListKind, ModelRanker, NEGLIGIBLE_NDCG_SHARE, Replayed
 use docent_model::parallel;
 use docent_model::ranker::FeatureVector;
 use docent_scoring::TermParameters;
+use docent_types::job_choices::RatingChoice;
 use docent_types::quality::promotion::NEGLIGIBLE_GAIN;
-use docent_types::quality::scoring::{RATING_METRICS, RATINGS_OUTWEIGH_CHOICES};
+use docent_types::quality::scoring::RATING_METRICS;
 
 /// The weights that are tried. Under the last, the ranker only orders items with similar ratings.
 const WEIGHTS: [f32; 9] = [0.0, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0];
@@ -22,10 +23,8 @@ type RequestMetric = fn(&ReplayedRequest, &[FeatureVector], &[f32]) -> f64;
 pub(crate) struct RatingPrior {
     /// See [`docent_model::ratings::RatingModel::popularity_z_score`].
     pub(crate) popularity_z_score: f32,
-    /// The live version's weight, if it has fitted one.
-    pub(crate) live_weight: Option<f32>,
-    /// Whether the live version has the metric [`RATINGS_OUTWEIGH_CHOICES`].
-    pub(crate) live_outweighs_choices: bool,
+    /// How the live version weighs ratings, if its job has fitted that.
+    pub(crate) live: Option<RatingChoice>,
 }
 
 /// Sets the weight in all of `fitted`'s rankers.
@@ -61,17 +60,19 @@ pub(super) fn fit_rating_weight(fitted: &mut FittedRanker, users: &[ReplayedUser
     }
     // Lists that ratings have ordered cannot judge them. Their few items had about the same predicted rating, and
     // the evaluated model lacks the newest ratings, which tell those items apart.
-    let kept_weight = prior.live_weight.filter(|weight| is_mostly_recommended && *weight > 0.0);
+    let kept_weight = prior.live.map(|live| live.weight).filter(|weight| is_mostly_recommended && *weight > 0.0);
     let kept = WEIGHTS.iter().position(|weight| Some(*weight) == kept_weight);
     let chosen = kept.unwrap_or_else(|| last_unbeaten(&allowed, &rated));
 
     fitted.set_terms(&terms[chosen]);
-    let values = [rater_count as f64, f64::from(WEIGHTS[chosen]), mean(&rated[chosen]), mean(&rated[0])];
+    let values = [rater_count as f64, mean(&rated[chosen]), mean(&rated[0])];
     fitted.metrics.extend(RATING_METRICS.map(str::to_owned).into_iter().zip(values));
-    let outweighs_choices = if is_mostly_recommended { prior.live_outweighs_choices } else { !are_choices_informative };
-    if chosen > 0 && outweighs_choices {
-        fitted.metrics.insert(RATINGS_OUTWEIGH_CHOICES.to_owned(), 1.0);
-    }
+    let outweighs_choices = if is_mostly_recommended {
+        prior.live.is_some_and(|live| live.outweighs_likes)
+    } else {
+        !are_choices_informative
+    };
+    fitted.ratings = Some(RatingChoice { weight: WEIGHTS[chosen], outweighs_likes: chosen > 0 && outweighs_choices });
 }
 
 /// Returns the last of the `allowed` indexes whose values no other clearly exceeds. Rated items are mostly much shown
@@ -177,7 +178,8 @@ mod tests {
 
     /// Returns the weight for users who choose the ranker's favourite, and of two rated items like the one at `liked`.
     fn fit(liked: u32, positives: [u32; 2], popularity_z_score: f32) -> f32 {
-        let prior = RatingPrior { popularity_z_score, live_weight: Some(8.0), live_outweighs_choices: false };
+        let prior =
+            RatingPrior { popularity_z_score, live: Some(RatingChoice { weight: 8.0, outweighs_likes: false }) };
         fit_to(request(0.1, liked, positives), positives, prior).ranker.terms().rating_weight
     }
 
@@ -193,7 +195,7 @@ mod tests {
         let channel = BlendChannel { scale: ScoreTransform::Linear, unit: 1.0, is_sum: false, weights };
         let ranker = ModelRanker::from_blend(Blend { channels: vec![channel; 3] });
         let cross_fitted = [ranker.clone(), ranker.clone()];
-        let mut fitted = FittedRanker { ranker, cross_fitted, metrics: [].into(), standalone_gains: [].into() };
+        let mut fitted = FittedRanker::new(ranker, cross_fitted, [].into());
         fit_rating_weight(&mut fitted, &users, prior, 1);
         fitted
     }
@@ -209,11 +211,11 @@ mod tests {
     fn ratings_of_recommended_items_leave_the_live_weight_as_it_is() {
         let rated = ReplayedRequest { is_report_only: true, ..request(0.1, 0, [90, 10]) };
         for (live_weight, expected) in [(Some(8.0), 8.0), (None, 0.0)] {
-            let prior =
-                RatingPrior { popularity_z_score: 0.0, live_weight, live_outweighs_choices: live_weight.is_some() };
+            let live = live_weight.map(|weight| RatingChoice { weight, outweighs_likes: true });
+            let prior = RatingPrior { popularity_z_score: 0.0, live };
             let fitted = fit_to(rated.clone(), [90, 10], prior);
             assert_eq!(fitted.ranker.terms().rating_weight, expected);
-            assert_eq!(fitted.metrics.contains_key(RATINGS_OUTWEIGH_CHOICES), prior.live_outweighs_choices);
+            assert_eq!(fitted.ratings.unwrap().outweighs_likes, live.is_some());
         }
     }
 

@@ -89,14 +89,14 @@ fn nightly_plan(job_epoch: u64, metadata: &CollectionState) -> JobPlan {
         algorithm: "hybrid".into(),
         snapshot_positions: vec![live.version; 64],
         trained_until_ms: None,
-        rating_weight: None,
-        ratings_outweigh_choices: false,
+        ratings: None,
     });
     JobPlan { job_epoch, live_baseline, ..plan }
 }
 
 fn staged(version: u64, outcome: &JobResult) -> RegisteredModel {
     let mut metrics = outcome.metrics.clone();
+    metrics.extend(outcome.choices.to_metrics());
     if let Some(live) = outcome.comparison {
         let values = [live.version as f64, live.users, live.candidate_ndcg, live.baseline_ndcg, live.standard_error];
         metrics.extend(LIVE_COMPARISON_METRICS.map(str::to_owned).into_iter().zip(values));
@@ -117,7 +117,7 @@ fn staged(version: u64, outcome: &JobResult) -> RegisteredModel {
         snapshot_positions: Vec::new(),
         parts: Vec::new(),
         global: ModelPart { keyspace: Keyspace::Items, slots, hash: [0; 32], bytes: 0, holders: Vec::new() },
-        metrics,
+        metrics: metrics.into(),
         parent: None,
         created_ms: 0,
         staged: Default::default(),

@@ -176,8 +176,7 @@ async fn a_version_is_judged_only_on_likes_that_no_ancestor_saw_and_the_next_one
         algorithm: "hybrid".into(),
         snapshot_positions: vec![1; 64],
         trained_until_ms: None,
-        rating_weight: None,
-        ratings_outweigh_choices: false,
+        ratings: None,
     };
     let plan = continuing(linear_hybrid_plan(single_node()), 6, &parent, 1);
     let child = train(&cluster, JobPlan { live_baseline: Some(live), ..plan }).await;

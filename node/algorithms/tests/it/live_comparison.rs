@@ -24,14 +24,7 @@ async fn start_with_live_version(
     cluster.states.push(data);
     (
         cluster,
-        LiveBaseline {
-            version: 3,
-            algorithm,
-            snapshot_positions: vec![1; 64],
-            trained_until_ms: None,
-            rating_weight: None,
-            ratings_outweigh_choices: false,
-        },
+        LiveBaseline { version: 3, algorithm, snapshot_positions: vec![1; 64], trained_until_ms: None, ratings: None },
     )
 }
 
@@ -114,8 +107,7 @@ async fn no_comparison_is_made_without_new_data_or_with_an_unloaded_live_version
         algorithm: "ials".into(),
         snapshot_positions: vec![0; 64],
         trained_until_ms: None,
-        rating_weight: None,
-        ratings_outweigh_choices: false,
+        ratings: None,
     };
     let plan = JobPlan { job_epoch: 3, live_baseline: Some(live_baseline), ..with_evaluation(plan(single()), true) };
     let outcome = cluster.run(plan).await.unwrap();

@@ -67,7 +67,7 @@ fn sequence_hybrid_plan(assignment: WorkerAssignment) -> JobPlan {
 }
 
 fn status(outcome: &JobResult) -> SequenceStatus {
-    SequenceStatus::from_metrics(&outcome.metrics).unwrap()
+    outcome.choices.sequence_model.unwrap()
 }
 
 /// Returns the sequence channel's parts of a hybrid.

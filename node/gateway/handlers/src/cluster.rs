@@ -90,6 +90,7 @@ pub struct ModelListing {
     pub held_back_reason: Option<String>,
     /// The result of comparing this version with the previously live one.
     pub live_comparison: Option<String>,
+    pub goal_event_types: Vec<String>,
     pub is_rollback_target: bool,
 }
 
@@ -98,6 +99,7 @@ impl ModelListing {
         ModelListing {
             held_back_reason: collection.held_back_reason(model),
             live_comparison: collection.describe_comparison(model),
+            goal_event_types: collection.goal_event_types(model).into_iter().map(str::to_owned).collect(),
             is_rollback_target: collection.live.is_some_and(|live| live.previous == Some(model.version)),
             model: model.clone(),
         }

@@ -28,6 +28,7 @@ use docent_model::{
     evaluation::{EvaluationReport, MetricSums},
     reduction_tree::{self, ReductionNode},
 };
+use docent_types::job_choices::JobChoices;
 use docent_types::quality::promotion::{NEW_LIKES_POPULARITY_METRICS, RULES_METRIC};
 use docent_types::quality::{HOLDOUT_START_METRIC, LOGGED_EXAMPLE_METRICS, exposure::ExposureBaseline};
 use futures::future::{join_all, try_join_all};
@@ -158,6 +159,7 @@ pub struct EvaluationResults {
     baseline: Option<PopularityBaseline>,
     /// See [`JobResult::metrics`].
     pub metrics: BTreeMap<String, f64>,
+    pub choices: JobChoices,
     /// Parameters that the algorithm fitted on the holdout and needs for its final runs, in its own encoding.
     pub learned_parameters: Vec<u8>,
 }
@@ -227,7 +229,7 @@ impl<'a> JobContext<'a> {
         let TrainedModel { input: ShuffledInput { counts, .. }, losses, .. } = trained;
         parts.push(PublishedPart::from_bytes(&global, None, counts.items, 0));
         self.report_step_share(TrainingPhase::Publish, 1.0, losses.last().copied());
-        let EvaluationResults { reports, comparison, baseline, metrics, .. } =
+        let EvaluationResults { reports, comparison, baseline, metrics, choices, .. } =
             std::mem::take(&mut self.evaluation_results);
         JobResult {
             parts,
@@ -236,6 +238,7 @@ impl<'a> JobContext<'a> {
             comparison,
             baseline,
             metrics,
+            choices,
             counts,
             losses,
             bytes_pulled: self.bytes_pulled,

@@ -5,8 +5,8 @@ use crate::channels::EventTypeTable;
 use docent_model::ended_searches::{BuyerLike, BuyerVisits, OneTimePurchaseKind};
 use docent_placement::hash::fingerprint;
 use docent_train::message::AlgorithmMessage;
+use docent_types::job_choices::{GoalEvidence, OrderFindings};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The number of a virtual worker's buyers, 4,096 in total.
 const MAX_BUYERS: usize = 64;
@@ -16,7 +16,8 @@ const MAX_EVENTS: usize = 64;
 /// The chief worker's response once it has read the samples of orders and of buyers.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct OrderSampleReport {
-    pub(super) metrics: BTreeMap<String, f64>,
+    pub(super) goal: GoalEvidence,
+    pub(super) orders: OrderFindings,
     pub(super) one_time_kinds: Vec<OneTimePurchaseKind>,
 }
 

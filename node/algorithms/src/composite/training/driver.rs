@@ -7,15 +7,14 @@
 //! Without likes the trained channels are empty, the ranker keeps its default weights, and content decides alone.
 
 use super::buyer_sample::OrderSampleReport;
-use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
+use super::message::{CompositeBlob, CompositeRequest, SimilarityReport, StatisticsReport, chief_worker};
 use super::statistics::VOCABULARY_ITEMS_METRIC;
 use crate::channels::Channel;
 use crate::channels::repeats::RepeatsChannel;
 use crate::channels::sequence::{SequenceBudget, SequenceChannel};
 use crate::channels::vectors::VectorChannel;
 use crate::composite::CompositePreset;
-use crate::composite::similarity::WEIGHT_METRIC_PREFIX;
-use crate::composite::similarity::fitted::{SIMILARITY_SECTION, SimilarityParameters};
+use crate::composite::similarity::fitted::SIMILARITY_SECTION;
 use crate::part::{ChannelSections, decode_exact};
 use crate::ranker::{FittedRanker, ModelRanker};
 use bytes::Bytes;
@@ -26,9 +25,7 @@ use docent_train::driver::{
 use docent_train::message::{AlgorithmMessage, SessionKey};
 use docent_train::plan::TrainingPhase;
 use docent_train::{JobResult, TrainError, TrainRequest, wire};
-use docent_types::ancillary::SAMPLED_ORDERS_METRIC;
 use docent_types::quality::STANDALONE_SUFFIX;
-use docent_types::quality::scoring::ENDED_SEARCH_KINDS;
 use docent_types::quality::sequence::{self, SequenceStatus};
 
 /// The cutoff of the NDCG that is reported for each channel alone.
@@ -64,7 +61,7 @@ pub(in crate::composite) async fn run_job(
         // The models from which the refit continues were only in the memory of that attempt.
         for run in 0..channel_count {
             if preset.is_sequence_run(run) {
-                if SequenceStatus::from_metrics(&job.evaluation_results.metrics) == Some(SequenceStatus::Kept) {
+                if job.evaluation_results.choices.sequence_model == Some(SequenceStatus::Kept) {
                     let trained = train_channel(job, run, &mut saved).await?;
                     evaluated_sequence = Some(job.build_global_part(&trained).await?.into());
                 }
@@ -96,7 +93,7 @@ pub(in crate::composite) async fn run_job(
         _ => {
             let mut refitted = train_channels(preset, job, channel_count, evaluated_sequence, &mut saved).await?;
             // In a small shop, nearly all visits that follow a purchase were held out until now.
-            if job.evaluation_results.metrics.contains_key(SAMPLED_ORDERS_METRIC) {
+            if job.evaluation_results.choices.orders.sampled_orders > 0 {
                 let findings = read_orders(job, refitted.last.input.key).await?;
                 set_one_time_kinds(job, &mut refitted, &findings);
             }
@@ -126,7 +123,7 @@ async fn finish_incremental_job(job: &mut JobContext<'_>, channels: TrainedChann
     job.evaluation_results.metrics.extend(metrics);
 
     let findings = read_orders(job, key).await?;
-    job.evaluation_results.metrics.extend(findings.metrics);
+    record_findings(job, findings);
     if trained.input.counts.held_out > 0 && trained.input.counts.items > 0 {
         let load = CompositeRequest::LoadVersion { item_counts: trained.input.item_counts.clone(), keeps_parts: true };
         job.exchange(&assignment.nodes(), &load.to_request(key)).await?;
@@ -144,13 +141,16 @@ async fn read_orders(job: &mut JobContext<'_>, key: SessionKey) -> Result<OrderS
     call_chief(job, key, CompositeRequest::FindAncillaryItems).await
 }
 
+fn record_findings(job: &mut JobContext<'_>, findings: OrderSampleReport) {
+    let choices = &mut job.evaluation_results.choices;
+    choices.goal = findings.goal;
+    choices.orders = findings.orders;
+}
+
 /// Stores the kinds whose search ends with a purchase in the section of the repeats channel, and reports their number.
 fn set_one_time_kinds(job: &mut JobContext<'_>, channels: &mut TrainedChannels, findings: &OrderSampleReport) {
-    let metrics = &mut job.evaluation_results.metrics;
-    if findings.one_time_kinds.is_empty() {
-        metrics.remove(ENDED_SEARCH_KINDS);
-    } else {
-        metrics.insert(ENDED_SEARCH_KINDS.to_owned(), findings.one_time_kinds.len() as f64);
+    job.evaluation_results.choices.ended_search_kinds = findings.one_time_kinds.len() as u64;
+    if !findings.one_time_kinds.is_empty() {
         channels.sections.insert(RepeatsChannel.name(), wire::encode(&findings.one_time_kinds).into());
     }
 }
@@ -247,9 +247,8 @@ async fn should_train_sequence(job: &mut JobContext<'_>, open_session: SessionKe
         return Err(TrainError::Internal("the event counts have an unexpected length".into()));
     };
     let status = SequenceBudget::read(&job.plan.settings.algorithm)?.status(ordered_events as u64);
-    let metrics = &mut job.evaluation_results.metrics;
-    status.record(metrics);
-    metrics.insert(sequence::ORDERED_EVENTS.to_owned(), ordered_events);
+    job.evaluation_results.choices.sequence_model = Some(status);
+    job.evaluation_results.metrics.insert(sequence::ORDERED_EVENTS.to_owned(), ordered_events);
     Ok(status == SequenceStatus::Kept)
 }
 
@@ -274,13 +273,7 @@ async fn build_global_part(
     let trained = &channels.last;
     let mut sections = channels.sections.clone();
     sections.insert(VectorChannel.name(), job.build_global_part(trained).await?.into());
-    let mut parameters = SimilarityParameters::new();
-    for (metric, value) in &job.evaluation_results.metrics {
-        if let Some(name) = metric.strip_prefix(WEIGHT_METRIC_PREFIX) {
-            parameters.insert(name.to_owned(), *value as f32);
-        }
-    }
-    sections.insert(SIMILARITY_SECTION, wire::encode(&parameters).into());
+    sections.insert(SIMILARITY_SECTION, wire::encode(&job.evaluation_results.choices.similarity_weights).into());
     let request = CompositeRequest::BuildGlobalPart { sections, ranker, item_count: trained.input.counts.items };
     call_chief(job, trained.input.key, request).await
 }
@@ -318,7 +311,7 @@ async fn fit_and_evaluate(
     job.report_progress(TrainingPhase::FitRanker, trained.trainer.epochs(), None);
     let findings = read_orders(job, key).await?;
     set_one_time_kinds(job, channels, &findings);
-    job.evaluation_results.metrics.extend(findings.metrics);
+    record_findings(job, findings);
     let trained = &channels.last;
     build_global_part(job, channels, None).await?;
     job.report_step_share(TrainingPhase::FitRanker, 0.1, None);
@@ -332,15 +325,18 @@ async fn fit_and_evaluate(
 
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
     // This reads the replay's samples, which the workers drop when they get the rankers.
-    let StatisticsReport(metrics) = call_chief(job, key, CompositeRequest::EvaluateSimilarItems).await?;
+    let SimilarityReport { metrics, weights } = call_chief(job, key, CompositeRequest::EvaluateSimilarItems).await?;
+    job.evaluation_results.choices.similarity_weights = weights;
     job.evaluation_results.metrics.extend(metrics);
     job.exchange(&user_nodes, &CompositeRequest::SetRankers(fitted.cross_fitted).to_request(key)).await?;
     // The evaluation reads the position bias from these metrics.
     job.evaluation_results.metrics.extend(fitted.metrics);
+    job.evaluation_results.choices.ratings = fitted.ratings;
+    job.evaluation_results.choices.popularity_half_life_hours = fitted.popularity_half_life_hours;
     job.evaluate(trained).await?;
     if channels.sections.get(SequenceChannel.name()).is_some() && !fitted.ranker.uses_sequence_model() {
         channels.sections.insert(SequenceChannel.name(), Bytes::new());
-        SequenceStatus::Dropped.record(&mut job.evaluation_results.metrics);
+        job.evaluation_results.choices.sequence_model = Some(SequenceStatus::Dropped);
         job.exchange(&job.plan.assignment.item_nodes(), &CompositeRequest::DropSequenceParts.to_request(key)).await?;
     }
     if job.plan.settings.algorithm.keeps_examples() {

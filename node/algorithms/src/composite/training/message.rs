@@ -1,5 +1,6 @@
 //! The messages of a composite model's training job.
 
+use crate::composite::similarity::fitted::SimilarityParameters;
 use crate::part::ChannelSections;
 use crate::ranker::ModelRanker;
 use docent_train::WorkerAssignment;
@@ -61,7 +62,7 @@ pub enum CompositeRequest {
     SampleOrders,
     /// Asks the chief worker to look for ancillary items and ended searches. The response is `OrderSampleReport`.
     FindAncillaryItems,
-    /// Asks the chief worker to fit and measure similar items. The response is a [`StatisticsReport`].
+    /// Asks the chief worker to fit and measure similar items. The response is a [`SimilarityReport`].
     EvaluateSimilarItems,
     /// Asks a user worker to keep its examples for export after the job.
     KeepExamples { has_sequence_model: bool },
@@ -147,6 +148,17 @@ pub(super) struct StatisticsReport(pub(super) BTreeMap<String, f64>);
 
 impl AlgorithmMessage for StatisticsReport {
     const KIND: &'static str = "statistics report";
+}
+
+/// The quality of similar items, and their fitted parameters unless they keep the defaults.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct SimilarityReport {
+    pub(super) metrics: BTreeMap<String, f64>,
+    pub(super) weights: SimilarityParameters,
+}
+
+impl AlgorithmMessage for SimilarityReport {
+    const KIND: &'static str = "similarity report";
 }
 
 /// Returns the worker that runs the steps that are not distributed, except for fitting the ranker. Any worker

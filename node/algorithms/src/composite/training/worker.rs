@@ -573,11 +573,9 @@ impl CompositeWorker {
         let threads = self.session.threads();
         let stop = self.session.stop.clone();
         let model = self.results.lock().model.clone().ok_or_else(too_early)?;
-        let live = request.live_baseline.as_ref();
         let ratings = model.ratings.as_ref().map(|ratings| RatingPrior {
             popularity_z_score: ratings.popularity_z_score,
-            live_weight: live.and_then(|live| live.rating_weight),
-            live_outweighs_choices: live.is_some_and(|live| live.ratings_outweigh_choices),
+            live: request.live_baseline.as_ref().and_then(|live| live.ratings),
         });
         let work = move || match options {
             Some(options) => fit_ranker(users, &options, imported, ratings, threads, &stop),
@@ -589,8 +587,9 @@ impl CompositeWorker {
         fitted.metrics.extend(metrics);
         fitted.metrics.extend(fitted.ranker.term_metrics());
         if let Some(sample) = list_sample {
-            let list_metrics = self.evaluate_lists(sample, fitted.cross_fitted.clone()).await?;
+            let (list_metrics, half_life_hours) = self.evaluate_lists(sample, fitted.cross_fitted.clone()).await?;
             fitted.metrics.extend(list_metrics);
+            fitted.popularity_half_life_hours = half_life_hours;
         }
         Ok(TrainResponse::Algorithm(fitted.to_encoded()))
     }

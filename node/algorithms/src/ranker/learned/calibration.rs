@@ -127,7 +127,7 @@ mod tests {
     fn calibrate(users: &[ReplayedUser]) -> (TermCalibration, [f64; 2]) {
         let ranker = ModelRanker::Learned(Box::default());
         let cross_fitted = [ranker.clone(), ranker.clone()];
-        let mut fitted = FittedRanker { ranker, cross_fitted, metrics: [].into(), standalone_gains: [].into() };
+        let mut fitted = FittedRanker::new(ranker, cross_fitted, [].into());
         fitted.set_terms(&TermParameters { freshness: Some(Default::default()), ..TermParameters::default() });
         let before = replay_metrics(users, &fitted, 1)[NDCG];
         calibrate_terms(&mut fitted, users, 1);

@@ -69,10 +69,7 @@ pub(super) fn use_imported_trees(
     use ModelRanker::{Imported, Learned};
     let built_in_halves = fitted.cross_fitted.clone();
     let FittedRanker {
-        ranker: Learned(built_in),
-        cross_fitted: [Learned(first), Learned(second)],
-        mut metrics,
-        standalone_gains,
+        ranker: Learned(built_in), cross_fitted: [Learned(first), Learned(second)], mut metrics, ..
     } = fitted
     else {
         return Err(TrainError::Internal("imported trees can only replace a learned ranker".into()));
@@ -86,7 +83,7 @@ pub(super) fn use_imported_trees(
     let imported = Box::new(ImportedScorer::fit(trees, &built_in, &examples));
     metrics.insert(SCORE_UNIT.to_owned(), f64::from(imported.unit));
     let cross_fitted = [first, second].map(|half| Imported(half, imported.clone()));
-    let mut fitted = FittedRanker { ranker: Imported(built_in, imported), cross_fitted, metrics, standalone_gains };
+    let mut fitted = FittedRanker::new(Imported(built_in, imported), cross_fitted, metrics);
     calibrate_terms(&mut fitted, users, threads);
     fitted.metrics.extend(report::imported_metrics(users, &fitted.cross_fitted, &built_in_halves, threads));
     Ok(fitted)

@@ -143,13 +143,8 @@ fn select_ranker(
     let mut metrics: BTreeMap<String, f64> = RANKER_METRICS.map(str::to_owned).into_iter().zip(values).collect();
     metrics.extend(standalone_metrics(&users));
     let replayed_examples: Vec<&RankingExample> = users.iter().flat_map(|user| user.retrieved_examples()).collect();
-    Ok(FittedRanker {
-        ranker: ModelRanker::Learned(Box::new(LearnedScorer::new(ranker, &replayed_examples))),
-        cross_fitted: cross_fitted
-            .map(|ranker| ModelRanker::Learned(Box::new(LearnedScorer::new(ranker, &replayed_examples)))),
-        metrics,
-        standalone_gains: BTreeMap::new(),
-    })
+    let learned = |ranker| ModelRanker::Learned(Box::new(LearnedScorer::new(ranker, &replayed_examples)));
+    Ok(FittedRanker::new(learned(ranker), cross_fitted.map(learned), metrics))
 }
 
 /// Removes the trees of the rankers for some `kinds` of requests, unless they lower the loss by more than one standard

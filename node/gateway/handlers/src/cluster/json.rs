@@ -2,7 +2,7 @@
 
 use super::{ClusterStatus, ModelListing};
 use docent_api::cluster::{Cluster, HealthProblem, Member, Shard};
-use docent_api::models::Model;
+use docent_api::models::{Model, ModelChoices};
 use docent_types::health;
 use docent_types::metadata::{ClusterMember, ShardPlacement};
 
@@ -58,6 +58,7 @@ impl From<ModelListing> for Model {
         Model {
             held_back: listing.held_back_reason,
             comparison: listing.live_comparison,
+            choices: ModelChoices::new(listing.model.choices(), listing.goal_event_types),
             is_rollback_target: listing.is_rollback_target,
             ..listing.model.into()
         }

@@ -190,6 +190,7 @@ pub(super) fn encode_model(listing: ModelListing) -> v1::Model {
         held_back: listing.held_back_reason.unwrap_or_default(),
         comparison: listing.live_comparison.unwrap_or_default(),
         is_rollback_target: listing.is_rollback_target,
+        goal_event_types: listing.goal_event_types,
         ..(&listing.model).into()
     }
 }

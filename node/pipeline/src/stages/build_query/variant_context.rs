@@ -6,7 +6,7 @@ use crate::list_choice::page_and_cart;
 use crate::report::QueryReport;
 use docent_placement::hash::fingerprint;
 use docent_types::ItemId;
-use docent_types::variant_fit::{ASSOCIATIONS_METRIC, MAX_CONTEXT_ITEMS, VariantContext, WeightedPurchase};
+use docent_types::variant_fit::{MAX_CONTEXT_ITEMS, VariantContext, WeightedPurchase};
 use std::collections::BTreeSet;
 
 /// Returns `None` if nothing can speak for a variant.
@@ -18,7 +18,7 @@ pub(super) async fn collect(
 ) -> Option<Box<VariantContext>> {
     let collection = context.backend.collection();
     let has_associations =
-        collection.models.get(&version).is_some_and(|model| model.metrics.contains_key(ASSOCIATIONS_METRIC));
+        collection.models.get(&version).is_some_and(|model| model.choices().variant_associations > 0);
     let mut variants = VariantContext { purchases, ..VariantContext::default() };
     if has_associations && collection.similarity_evidence(version).includes_pairs() {
         variants.version = Some(version);

@@ -37,12 +37,13 @@ impl CompositeWorker {
         self.session.compute(move || Some(Arc::new(ListSample::merge(samples)))).await
     }
 
-    /// Returns the metrics of popular items, and those of [`BOUGHT_TOGETHER`] if the model learns from orders.
+    /// Returns the metrics of popular items, and those of [`BOUGHT_TOGETHER`] if the model learns from orders. They
+    /// come with the half-life of popular items, in hours.
     pub(super) async fn evaluate_lists(
         &self,
         sample: Arc<ListSample>,
         rankers: [ModelRanker; 2],
-    ) -> Result<Vec<(String, f64)>, TrainError> {
+    ) -> Result<(Vec<(String, f64)>, Option<u16>), TrainError> {
         let mut order_ndcgs = None;
         if self.options.is_some() {
             order_ndcgs = Some(self.complete_orders(&sample.orders, Arc::new(rankers)).await?);
@@ -53,12 +54,13 @@ impl CompositeWorker {
         let counts_goals = schema.goal.is_some() || has_reported_orders;
         let anonymity_threshold = schema.anonymity_threshold;
         let work = move || {
-            let mut metrics = PopularReplay { sample: &sample, counts_goals, anonymity_threshold }.metrics();
+            let (mut metrics, half_life_hours) =
+                PopularReplay { sample: &sample, counts_goals, anonymity_threshold }.evaluate();
             if let Some(served) = order_ndcgs {
                 let carts = sample.orders.iter().map(|order| (&*order.cart_item, &order.other_lines));
                 metrics.extend(compare_with_best_sellers(BOUGHT_TOGETHER, &score_item_pages(&sample, carts, served)));
             }
-            metrics
+            (metrics, half_life_hours)
         };
         self.session.compute(work).await
     }

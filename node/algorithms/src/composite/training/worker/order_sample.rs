@@ -16,7 +16,8 @@ use docent_placement::hash::fingerprint;
 use docent_train::message::AlgorithmMessage;
 use docent_train::timeline::TimelineEvent;
 use docent_train::{TrainError, TrainResponse, wire};
-use docent_types::ancillary::{SAMPLED_ORDERS_METRIC, share_metric};
+use docent_types::ItemId;
+use docent_types::job_choices::{AncillaryItem, OrderFindings};
 use docent_types::product::product_id_for_value;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -159,23 +160,22 @@ impl CompositeWorker {
         self.session.compute(work).await
     }
 
-    /// Pulls the samples of all user workers, and responds with [`OrderSampleReport`], whose metrics name the ancillary
-    /// items and count the recent likes.
+    /// Pulls the samples of all user workers, and responds with [`OrderSampleReport`].
     pub(super) async fn report_ancillary_items(&self) -> Result<TrainResponse, TrainError> {
         let input = self.session.item_input()?;
         let schema = input.schema();
         let mut report = OrderSampleReport::default();
-        let mut ids = Vec::new();
         if self.options.is_some() {
             let mut samples: Vec<OrderSample> =
                 self.gather(&self.session.request.assignment.users, CompositeBlob::OrderSample).await?;
             let anonymity_threshold = schema.anonymity_threshold;
             let buyers = samples.iter_mut().flat_map(|sample| sample.browsing.buyers.drain(..)).collect();
             report.one_time_kinds = self.find_one_time_kinds(buyers, anonymity_threshold).await?;
-            (ids, report.metrics) = self.session.compute(move || find_in_samples(samples, anonymity_threshold)).await?;
+            report.orders = self.session.compute(move || find_in_samples(samples, anonymity_threshold)).await?;
         }
 
-        report.metrics.extend(self.pull_recent_likes().await?.metrics(&schema));
+        report.goal = self.pull_recent_likes().await?.goal_evidence(&schema);
+        let mut ids = Vec::from_iter(report.orders.ancillary_items.iter().map(|item| item.id.as_str().to_owned()));
         // The schema overrides the job in either direction.
         for (name, _) in schema.ancillary_items.iter().filter(|(_, is_ancillary)| !**is_ancillary) {
             let product = product_id_for_value(name);
@@ -211,24 +211,17 @@ impl CompositeWorker {
     }
 }
 
-/// Returns the ids of the ancillary items, and the metrics that report them.
-fn find_in_samples(mut samples: Vec<OrderSample>, anonymity_threshold: u32) -> (Vec<String>, BTreeMap<String, f64>) {
+fn find_in_samples(mut samples: Vec<OrderSample>, anonymity_threshold: u32) -> OrderFindings {
     let mut customers: Vec<SampledCustomer> =
         samples.iter_mut().flat_map(|sample| sample.customers.drain(..)).collect();
-    let order_count: usize = customers.iter().map(|customer| customer.orders.len()).sum();
-    let mut metrics = BTreeMap::new();
-    if order_count > 0 {
-        metrics.insert(SAMPLED_ORDERS_METRIC.to_owned(), order_count as f64);
-    }
-    let mut ids = Vec::new();
+    let sampled_orders = customers.iter().map(|customer| customer.orders.len() as u64).sum();
     let mut found = find_passed_pages(&customers, anonymity_threshold as usize);
     customers.retain(|customer| !customer.orders.is_empty());
     found.extend(find_ancillary_items(&customers, anonymity_threshold as usize));
-    for (item, order_share) in found {
-        if let Some(id) = samples.iter().find_map(|sample| sample.item_ids.get(&item)) {
-            metrics.insert(share_metric(id), order_share);
-            ids.push(id.clone());
-        }
+    let mut ancillary_items = Vec::new();
+    for (item, share) in found {
+        let id = samples.iter().find_map(|sample| ItemId::new(sample.item_ids.get(&item)?.as_str()).ok());
+        ancillary_items.extend(id.map(|id| AncillaryItem { id, share }));
     }
-    (ids, metrics)
+    OrderFindings { sampled_orders, ancillary_items }
 }

@@ -10,9 +10,8 @@ use docent_feedback::attribution::AttributionWindow;
 use docent_placement::hash::fingerprint;
 use docent_train::timeline::{TimelineEvent, UserTimelines};
 use docent_train::{TrainError, wire};
-use docent_types::goal::{
-    EventTypeRoles, GOAL_LEVEL_METRIC, OutcomeLevel, RECENT_LIKES_METRIC_PREFIX, REPORTED_PURCHASES_METRIC,
-};
+use docent_types::goal::{EventTypeRoles, OutcomeLevel};
+use docent_types::job_choices::GoalEvidence;
 use docent_types::schema::Schema;
 use docent_types::upgrade::Feature;
 use serde::{Deserialize, Serialize};
@@ -116,11 +115,11 @@ fn outcomes_by_type(likes: &mut [TimelineEvent], levels: &[OutcomeLevel]) -> Vec
 #[derive(Default)]
 pub(super) struct RecentLikeCounts {
     groups: Vec<(LikeGroupKey, u64)>,
-    /// See [`REPORTED_PURCHASES_METRIC`].
+    /// See [`GoalEvidence::reported_purchases`].
     pub(super) reported_purchases: Option<u64>,
     /// True if those are only the users whom a backend has named.
     pub(super) are_users_named: bool,
-    /// See [`GOAL_LEVEL_METRIC`].
+    /// See [`GoalEvidence::reported_level`].
     chosen_goal: Option<OutcomeLevel>,
 }
 
@@ -190,12 +189,13 @@ impl RecentLikeCounts {
         counts
     }
 
-    pub(super) fn metrics(&self, schema: &Schema) -> impl Iterator<Item = (String, f64)> {
+    pub(super) fn goal_evidence(&self, schema: &Schema) -> GoalEvidence {
         let counts = self.by_type(schema, OutcomeLevel::Engagement).into_iter();
-        let likes = counts.map(|(name, count)| (format!("{RECENT_LIKES_METRIC_PREFIX}{name}"), count as f64));
-        let purchases = self.reported_purchases.map(|count| (REPORTED_PURCHASES_METRIC.to_owned(), count as f64));
-        let goal = self.chosen_goal.map(|level| (GOAL_LEVEL_METRIC.to_owned(), f64::from(level as u8)));
-        likes.chain(purchases).chain(goal)
+        GoalEvidence {
+            recent_likes: counts.map(|(name, count)| (name.to_owned(), count)).collect(),
+            reported_purchases: self.reported_purchases,
+            reported_level: self.chosen_goal,
+        }
     }
 
     /// Returns the schema's types, each weighted by the share of its likes that led to the goal.

@@ -10,9 +10,9 @@ use super::similarity_training::ComparedItems;
 use super::{CompositeWorker, too_early};
 use crate::channels::CompositeQuery;
 use crate::composite::ModelParameters;
+use crate::composite::similarity::LIST_LEN;
 use crate::composite::similarity::fitting::{SimilarityFit, VisitExample, fit_similarity};
-use crate::composite::similarity::{LIST_LEN, WEIGHT_METRIC_PREFIX};
-use crate::composite::training::message::{CompositeBlob, StatisticsReport};
+use crate::composite::training::message::{CompositeBlob, SimilarityReport};
 use crate::composite::training::owner_index::ReplayQuery;
 use crate::composite::training::owners::{KnownItems, RemoteOwners};
 use crate::composite::training::timeline::into_batches;
@@ -134,15 +134,16 @@ impl CompositeWorker {
 
     /// Returns the outcome of the fit, and the [`SIMILARITY_METRICS`] if a user has two held-out likes. It returns no
     /// metrics if the version will not serve these lists.
-    pub(super) async fn evaluate_similar_items(&self) -> Result<StatisticsReport, TrainError> {
+    pub(super) async fn evaluate_similar_items(&self) -> Result<SimilarityReport, TrainError> {
         let model = self.results.lock().model.clone().ok_or_else(too_early)?;
         let is_anonymous = self.session.item_input()?.schema().anonymity_threshold > NO_ANONYMITY_THRESHOLD;
         let Some(scorer) = model.similarity.as_ref().filter(|_| !is_anonymous) else {
-            return Ok(StatisticsReport::default());
+            return Ok(SimilarityReport::default());
         };
         let totals = Arc::new(self.sum_fan_counts(None).await?);
         let (fit, comparison) = self.fit_similar_items(&model, &totals).await?;
-        let mut metrics = fit_metrics(&fit, &scorer.fields);
+        let weights = fit.weights.as_ref().map(|weights| weights.to_parameters(&scorer.fields)).unwrap_or_default();
+        let mut metrics = fit_metrics(&fit);
         metrics.extend(comparison);
 
         let mut sample: BTreeSet<ItemKey> = BTreeSet::new();
@@ -162,7 +163,7 @@ impl CompositeWorker {
             viewed_items.push((slot, fingerprint(&id)));
         }
         if queries.is_empty() {
-            return Ok(StatisticsReport(metrics));
+            return Ok(SimilarityReport { metrics, weights });
         }
 
         let item_count = queries.len() as f64;
@@ -187,7 +188,7 @@ impl CompositeWorker {
         }
         let values = [item_count, model_sum / item_count, knn_sum / item_count];
         metrics.extend(SIMILARITY_METRICS.into_iter().map(str::to_owned).zip(values));
-        Ok(StatisticsReport(metrics))
+        Ok(SimilarityReport { metrics, weights })
     }
 }
 
@@ -204,17 +205,12 @@ fn similar_items_query(
     Ok(Some(ReplayQuery::without_repeats(query)))
 }
 
-fn fit_metrics(fit: &SimilarityFit, fields: &[String]) -> BTreeMap<String, f64> {
+fn fit_metrics(fit: &SimilarityFit) -> BTreeMap<String, f64> {
     let mut metrics = BTreeMap::from([("similar.fit.enabled".to_owned(), f64::from(fit.weights.is_some()))]);
     if fit.gain.user_count > 0.0 {
         metrics.insert("similar.fit.visits".to_owned(), fit.gain.user_count);
         metrics.insert("similar.fit.gain".to_owned(), fit.gain.mean());
         metrics.insert("similar.fit.standard_error".to_owned(), fit.gain.standard_error());
-    }
-    if let Some(weights) = &fit.weights {
-        for (name, weight) in weights.to_parameters(fields) {
-            metrics.insert(format!("{WEIGHT_METRIC_PREFIX}{name}"), f64::from(weight));
-        }
     }
     metrics
 }

@@ -72,7 +72,7 @@ fn live_model(settings: TrainSettings) -> RegisteredModel {
         snapshot_positions: Vec::new(),
         parts: Vec::new(),
         global: ModelPart { keyspace: Keyspace::Items, slots, hash: [0; 32], bytes: 0, holders: Vec::new() },
-        metrics: BTreeMap::new(),
+        metrics: BTreeMap::new().into(),
         parent: None,
         created_ms: 0,
         staged: BTreeSet::new(),

@@ -9,7 +9,6 @@ use docent_serving::popularity::PopularityDecay;
 use docent_serving::popularity::replay::rank_likes;
 use docent_types::DAY_MS;
 use docent_types::quality::lists::NEW_VISITORS;
-use docent_types::quality::scoring::POPULARITY_HALF_LIFE;
 
 /// The half-lives that are tried. The first stands for no short memory.
 const HALF_LIVES_HOURS: [u16; 5] = [0, 8, 24, 72, 216];
@@ -30,14 +29,10 @@ pub(super) struct PopularReplay<'a> {
 
 impl PopularReplay<'_> {
     /// Returns the metrics of [`NEW_VISITORS`], and the half-life that serving is to use if it is not 0.
-    pub(super) fn metrics(&self) -> Vec<(String, f64)> {
+    pub(super) fn evaluate(&self) -> (Vec<(String, f64)>, Option<u16>) {
         let half_life_hours = self.choose_half_life();
         let scores = self.score_new_visitors(PopularityDecay::from_half_life(half_life_hours));
-        let mut metrics = compare_with_best_sellers(NEW_VISITORS, &scores);
-        if half_life_hours > 0 {
-            metrics.push((POPULARITY_HALF_LIFE.to_owned(), half_life_hours.into()));
-        }
-        metrics
+        (compare_with_best_sellers(NEW_VISITORS, &scores), (half_life_hours > 0).then_some(half_life_hours))
     }
 
     fn rank(&self, now_ms: i64, memories: &[Option<PopularityDecay>]) -> Vec<Vec<u64>> {
@@ -106,9 +101,9 @@ mod tests {
 
     const CUT_DAY: i64 = 20;
 
-    /// Returns the metrics for 24 days with 48 visitors each, who like the item that `choose` returns for the day and
+    /// Evaluates 24 days with 48 visitors each, who like the item that `choose` returns for the day and
     /// the visitor's number.
-    fn metrics(choose: fn(i64, i64) -> i64) -> BTreeMap<String, f64> {
+    fn evaluate(choose: fn(i64, i64) -> i64) -> (BTreeMap<String, f64>, Option<u16>) {
         let mut sample = ListSample::default();
         for number in 0..24 * 48 {
             let day = number / 48;
@@ -119,19 +114,22 @@ mod tests {
             visitors.push(WantedItems { time_ms, fingerprints: [item].into() });
         }
         sample.popular_likes.clone_from(&sample.sales);
-        PopularReplay { sample: &sample, counts_goals: false, anonymity_threshold: 1 }.metrics().into_iter().collect()
+        let (metrics, half_life_hours) =
+            PopularReplay { sample: &sample, counts_goals: false, anonymity_threshold: 1 }.evaluate();
+        (metrics.into_iter().collect(), half_life_hours)
     }
 
     #[test]
     fn a_short_memory_is_chosen_and_measured_where_stories_change_every_few_days() {
-        let news = metrics(|day, number| day / 3 * 4 + number % 4);
-        assert!(news[POPULARITY_HALF_LIFE] <= 24.0, "{news:?}");
+        let (news, half_life_hours) = evaluate(|day, number| day / 3 * 4 + number % 4);
+        assert!(half_life_hours.is_some_and(|hours| hours <= 24), "{half_life_hours:?}");
         assert!(news[NEW_VISITORS.value] > 0.9 * news[NEW_VISITORS.best_sellers], "{news:?}");
     }
 
     #[test]
     fn steady_demand_keeps_the_slow_decay_whatever_happens_after_the_cut() {
-        let steady = metrics(|day, number| if day < CUT_DAY { (number * 37 % 101).isqrt() } else { 100 + day / 2 });
-        assert!(!steady.contains_key(POPULARITY_HALF_LIFE), "{steady:?}");
+        let (steady, half_life_hours) =
+            evaluate(|day, number| if day < CUT_DAY { (number * 37 % 101).isqrt() } else { 100 + day / 2 });
+        assert_eq!(half_life_hours, None, "{steady:?}");
     }
 }

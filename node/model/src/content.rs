@@ -328,15 +328,21 @@ impl Vocabulary {
         self.look_up(hash).map_or_else(|| unknown_term_number(hash), |(number, _)| number)
     }
 
+    /// Returns the natural logarithm of the number of items in the catalog at training time, if the model tells it.
+    pub fn log_item_count(&self) -> Option<f64> {
+        // An unknown term is weighted as if the cube root of all items had it.
+        let unknown_idf = f64::from(self.extension?.unknown_idf);
+        let root = 1.0 / idf_exponent(!self.centroids.is_empty());
+        Some(if unknown_idf > 0.0 { 1.5 * power(unknown_idf, root) } else { 0.0 })
+    }
+
     /// Returns the number of items that had each term, by term number. The stored layout lacks the counts, so they are
     /// recovered from the inverse document frequencies. The axes of embeddings get 0, since sharing one means nothing.
     pub fn item_counts(&self, axis_count: u64) -> Vec<u32> {
         let mut counts = vec![1; self.terms.len()];
-        let Some(extension) = self.extension else { return counts };
+        let Some(log_item_count) = self.log_item_count() else { return counts };
         let root = 1.0 / idf_exponent(!self.centroids.is_empty());
         let log_rarity = |idf: f32| if idf > 0.0 { power(f64::from(idf), root) } else { 0.0 };
-        // An unknown term is weighted as if the cube root of all items had it.
-        let log_item_count = 1.5 * log_rarity(extension.unknown_idf);
         for (hash, number, idf) in &self.terms {
             if let Some(count) = counts.get_mut(*number as usize) {
                 let recovered = exp(log_rarity(*idf) - log_item_count).recip().round() as u32;

@@ -15,7 +15,7 @@ use std::ops::Range;
 /// The maximum number of components of a [`QuantizedEmbedding`].
 pub const MAX_COMPONENTS: usize = 512;
 /// The maximum number of principal axes. With MiniLM, 64 axes give the same recall as all 384 components.
-const MAX_AXES: usize = 64;
+pub const MAX_AXES: usize = 64;
 /// The maximum number of items from which the axes are estimated.
 const MAX_SAMPLE_ITEMS: usize = 8_192;
 /// Rounds of orthogonal iteration. Axes of nearly equal variance may stay mixed, which changes no similarity.

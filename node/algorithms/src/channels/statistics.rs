@@ -125,6 +125,11 @@ impl SearchLimits {
         if self.is_pruned { self.max_postings().div_ceil(Self::MIN_TERMS_PER_QUERY) as u32 } else { u32::MAX }
     }
 
+    /// Returns the size of the largest catalog whose embeddings a query scans. A row is smaller than a trained vector.
+    pub(crate) fn max_scanned_embeddings(self) -> usize {
+        8 * self.max_items
+    }
+
     /// Returns the number of items that the vector channel scans.
     pub(crate) fn vector_head_size(self) -> usize {
         if self.is_pruned { self.max_items } else { usize::MAX }

@@ -2,9 +2,11 @@
 //!
 //! Items are TF-IDF vectors of their terms (`docent_model::content`), and an inverted index lists the items of each
 //! term. Retrieval reads a bounded number of postings: those of the profile's strongest terms, and of a common term
-//! only its champions. The scores that the ranker sees are always exact.
+//! only its champions. Embeddings are scanned, unless the catalog is too large for that, where their axes have postings
+//! too. The scores that the ranker sees are always exact.
 
 mod cold_start_list;
+mod embedding_rows;
 mod profile_lookup;
 mod term_extraction;
 mod text;
@@ -26,8 +28,10 @@ use super::{
 use crate::items::{IndexedItems, ItemEntry};
 use cold_start_list::ColdStartList;
 use docent_index::{SparseScores, prefetch};
+use docent_model::arithmetic::exp;
 use docent_model::content::{SparseVector, is_unknown_term, popularity_factor};
 use docent_types::Result;
+use embedding_rows::{AxisTerms, EmbeddingRows};
 use foldhash::fast::RandomState;
 use profile_lookup::strongest_first;
 use std::collections::HashMap;
@@ -53,7 +57,13 @@ impl Channel for ContentChannel {
     fn build_index(&self, input: &ChannelInput<'_>) -> Result<Box<dyn ChannelIndex>> {
         let limits = input.search_limits;
         let max_postings = if limits.is_pruned { limits.max_postings() } else { MAX_POSTINGS_OF_SMALL_CATALOG };
+        let CatalogStatistics { vocabulary, projection, .. } = &**input.statistics;
+        let max_scanned = limits.max_scanned_embeddings() as f64;
+        let is_scanned = !limits.is_pruned || vocabulary.log_item_count().is_some_and(|log| exp(log) <= max_scanned);
         Ok(Box::new(ContentIndex {
+            scanned_axes: AxisTerms::new(vocabulary, if is_scanned { projection.axis_count() } else { 0 }),
+            trained_embeddings: EmbeddingRows::default(),
+            cold_start_embeddings: EmbeddingRows::default(),
             statistics: input.statistics.clone(),
             is_pruned: limits.is_pruned,
             champions: HashMap::default(),
@@ -96,6 +106,10 @@ struct ContentIndex {
     statistics: Arc<CatalogStatistics>,
     /// True if the catalog is so large that retrieval is approximate.
     is_pruned: bool,
+    /// The terms that have no postings, because the two matrices of embeddings hold them.
+    scanned_axes: AxisTerms,
+    trained_embeddings: EmbeddingRows,
+    cold_start_embeddings: EmbeddingRows,
     /// The trained champions of each term, as (number, weight) pairs in any order.
     champions: HashMap<u32, Vec<(u32, f32)>, RandomState>,
     /// The cold-start items of each term.
@@ -113,19 +127,36 @@ struct ContentIndex {
     is_in_training: bool,
 }
 
-/// Iterates over those of an item's terms that are in the vocabulary, with their weights.
-fn known_terms(entry: &ItemEntry) -> impl Iterator<Item = (u32, f32)> {
-    entry.terms.iter().copied().filter(|(term, _)| !is_unknown_term(*term))
+/// Iterates over those of an item's terms that are in the vocabulary and have postings, with their weights.
+fn posted_terms<'a>(entry: &'a ItemEntry, scanned_axes: &'a AxisTerms) -> impl Iterator<Item = (u32, f32)> {
+    entry.terms.iter().copied().filter(|(term, _)| !is_unknown_term(*term) && !scanned_axes.contains(*term))
 }
 
 impl ContentIndex {
+    /// Returns a table with room for `posting_count` additions, in which the items of `rows` have their similarity to
+    /// the axes of `profile`.
+    fn score_embeddings(
+        &self,
+        rows: &EmbeddingRows,
+        profile: &[(u32, f32)],
+        posting_count: usize,
+        item_count: usize,
+    ) -> SparseScores {
+        let Some(query) = self.scanned_axes.quantize(profile) else {
+            return SparseScores::new(posting_count, item_count);
+        };
+        let mut scores = SparseScores::new(posting_count + rows.len(), item_count);
+        rows.add_products(&query, &mut scores);
+        scores
+    }
+
     /// Scores the champions of the first terms of `profile`. The choice of terms uses the vocabulary's counts and
     /// not this shard's, so that every shard uses the same terms.
     fn score_champions(&self, profile: &[(u32, f32)], item_count: usize) -> SparseScores {
         let unknown_products = self.trained_unknown_terms.products(profile, false);
         let mut lists = Vec::with_capacity(profile.len());
         let mut catalog_postings = 0;
-        for &(term, factor) in profile {
+        for &(term, factor) in profile.iter().filter(|(term, _)| !self.scanned_axes.contains(*term)) {
             if catalog_postings >= self.max_postings {
                 break;
             }
@@ -137,7 +168,8 @@ impl ContentIndex {
         }
 
         let posting_count: usize = lists.iter().map(|(postings, _)| postings.len()).sum();
-        let mut scores = SparseScores::new(posting_count + unknown_products.len(), item_count);
+        let posting_count = posting_count + unknown_products.len();
+        let mut scores = self.score_embeddings(&self.trained_embeddings, profile, posting_count, item_count);
         scores.add_all(&unknown_products, 1.0);
         for (postings, factor) in lists {
             scores.add_all(postings, factor);
@@ -148,13 +180,13 @@ impl ContentIndex {
     /// Scores the cold-start items that contribute most to each of the first terms of `profile`.
     fn score_cold_start_items(
         &self,
-        mut profile: &[(u32, f32)],
+        whole_profile: &[(u32, f32)],
         request: &CandidateRequest<'_>,
         item_count: usize,
     ) -> SparseScores {
-        if self.is_pruned {
-            profile = &profile[..profile.len().min(MAX_COLD_START_TERMS)];
-        }
+        let max_terms = if self.is_pruned { MAX_COLD_START_TERMS } else { usize::MAX };
+        let posted = whole_profile.iter().copied().filter(|(term, _)| !self.scanned_axes.contains(*term));
+        let profile = &Vec::from_iter(posted.take(max_terms));
         let mut per_term = self.max_cold_start_postings / profile.len().max(1);
         // Without a filter, a term's postings beyond twice the length of the list hardly ever enter it.
         if self.is_pruned && request.exclusions.allowed_items.is_none() {
@@ -171,7 +203,8 @@ impl ContentIndex {
 
         let unknown_products = self.cold_start_unknown_terms.products(profile, self.is_in_training);
         let posting_count: usize = lists.iter().map(|(postings, _)| postings.len()).sum();
-        let mut scores = SparseScores::new(posting_count + unknown_products.len(), item_count);
+        let posting_count = posting_count + unknown_products.len();
+        let mut scores = self.score_embeddings(&self.cold_start_embeddings, whole_profile, posting_count, item_count);
         scores.add_all(&unknown_products, 1.0);
         for (postings, factor) in lists {
             scores.add_all(&postings, factor);
@@ -187,10 +220,14 @@ impl ContentIndex {
     }
 
     /// Iterates over the terms of which a trained item is a champion, with their weights.
-    fn champion_terms<'a>(statistics: &'a CatalogStatistics, entry: &'a ItemEntry) -> impl Iterator<Item = (u32, f32)> {
+    fn champion_terms<'a>(
+        statistics: &'a CatalogStatistics,
+        scanned_axes: &'a AxisTerms,
+        entry: &'a ItemEntry,
+    ) -> impl Iterator<Item = (u32, f32)> {
         let factor = popularity_factor(entry.positives, entry.fingerprint);
         let vocabulary = &statistics.vocabulary;
-        known_terms(entry).filter(move |(term, weight)| vocabulary.is_champion(*term, *weight, factor))
+        posted_terms(entry, scanned_axes).filter(move |(term, weight)| vocabulary.is_champion(*term, *weight, factor))
     }
 }
 
@@ -200,14 +237,18 @@ impl ChannelIndex for ContentIndex {
     }
 
     fn insert(&mut self, number: u32, entry: &ItemEntry) {
+        if let Some(weights) = self.scanned_axes.quantize(&entry.terms) {
+            let rows = if entry.is_trained() { &mut self.trained_embeddings } else { &mut self.cold_start_embeddings };
+            rows.insert(number, weights);
+        }
         if entry.is_trained() {
             self.trained_unknown_terms.insert(number, entry);
-            for (term, weight) in Self::champion_terms(&self.statistics, entry) {
+            for (term, weight) in Self::champion_terms(&self.statistics, &self.scanned_axes, entry) {
                 self.champions.entry(term).or_default().push((number, weight));
             }
         } else {
             self.cold_start_unknown_terms.insert(number, entry);
-            for (term, weight) in known_terms(entry) {
+            for (term, weight) in posted_terms(entry, &self.scanned_axes) {
                 self.cold_start_postings.entry(term).or_default().insert(ColdStartPosting::new(number, entry, weight));
             }
         }
@@ -215,15 +256,17 @@ impl ChannelIndex for ContentIndex {
 
     fn remove(&mut self, number: u32, entry: &ItemEntry) {
         if entry.is_trained() {
+            self.trained_embeddings.remove(number);
             self.trained_unknown_terms.remove(number, entry);
-            for (term, _) in Self::champion_terms(&self.statistics, entry) {
+            for (term, _) in Self::champion_terms(&self.statistics, &self.scanned_axes, entry) {
                 if let Some(postings) = self.champions.get_mut(&term) {
                     postings.retain(|(other, _)| *other != number);
                 }
             }
         } else {
+            self.cold_start_embeddings.remove(number);
             self.cold_start_unknown_terms.remove(number, entry);
-            for (term, weight) in known_terms(entry) {
+            for (term, weight) in posted_terms(entry, &self.scanned_axes) {
                 if let Some(postings) = self.cold_start_postings.get_mut(&term) {
                     postings.remove(&ColdStartPosting::new(number, entry, weight));
                 }

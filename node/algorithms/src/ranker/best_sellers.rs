@@ -4,7 +4,7 @@
 //! does best on the same requests, as a team would have tuned it.
 
 use super::ReplayedUser;
-use docent_model::arithmetic::{exp, ln};
+use docent_model::arithmetic::{exp, logarithms};
 use docent_model::blend::search::NdcgGain;
 use docent_model::metrics::RankingMetrics;
 use docent_model::ranker::NDCG_CUTOFF;
@@ -28,19 +28,15 @@ pub(crate) type ByHalfLife<T> = [T; HALF_LIVES_DAYS.len()];
 /// sales, but changes only with the item's own (Cormode et al., *Forward decay*, 2009).
 #[derive(Default)]
 pub(crate) struct SalesRanking {
-    levels: HashMap<u64, f64, foldhash::fast::RandomState>,
     /// The highest levels with their items. Levels are not negative, so their bits have the same order.
     best: BTreeSet<(Reverse<u64>, u64)>,
 }
 
 impl SalesRanking {
-    fn add(&mut self, item: u64, log_weight: f64) {
-        let level = self.levels.entry(item).or_insert(f64::NEG_INFINITY);
-        let old_key = (Reverse(level.to_bits()), item);
-        *level = log_weight.max(*level) + ln(1.0 + exp(-(*level - log_weight).abs()));
+    fn raise(&mut self, item: u64, old_level: f64, level: f64) {
         let key = (Reverse(level.to_bits()), item);
         if self.best.len() < MAX_RANKED_ITEMS || self.best.last().is_some_and(|last| key < *last) {
-            self.best.remove(&old_key);
+            self.best.remove(&(Reverse(old_level.to_bits()), item));
             self.best.insert(key);
         }
         if self.best.len() > MAX_RANKED_ITEMS {
@@ -58,21 +54,27 @@ impl SalesRanking {
 pub(crate) struct BestSellers<'a> {
     sales: &'a [ReplayedLike],
     counted: usize,
+    levels: HashMap<u64, ByHalfLife<f64>, foldhash::fast::RandomState>,
     rankings: ByHalfLife<SalesRanking>,
 }
 
 impl<'a> BestSellers<'a> {
     /// `sales` must be oldest first.
     pub(crate) fn new(sales: &'a [ReplayedLike]) -> BestSellers<'a> {
-        BestSellers { sales, counted: 0, rankings: Default::default() }
+        BestSellers { sales, counted: 0, levels: HashMap::default(), rankings: Default::default() }
     }
 
     /// Returns the rankings by the sales before `time_ms`, which must not decrease between calls.
     pub(crate) fn advance_to(&mut self, time_ms: i64) -> ByHalfLife<&SalesRanking> {
         while let Some(sale) = self.sales.get(self.counted).filter(|sale| sale.time_ms < time_ms) {
             let days = sale.time_ms.abs_diff(self.sales[0].time_ms) as f64 / DAY_MS as f64;
-            for (ranking, half_life) in self.rankings.iter_mut().zip(HALF_LIVES_DAYS) {
-                ranking.add(sale.item, std::f64::consts::LN_2 * days / half_life);
+            let log_weights = HALF_LIVES_DAYS.map(|half_life| std::f64::consts::LN_2 * days / half_life);
+            let levels = self.levels.entry(sale.item).or_insert([f64::NEG_INFINITY; _]);
+            let gains: ByHalfLife<f64> =
+                logarithms(std::array::from_fn(|index| 1.0 + exp(-(levels[index] - log_weights[index]).abs())));
+            for (index, ranking) in self.rankings.iter_mut().enumerate() {
+                let level = log_weights[index].max(levels[index]) + gains[index];
+                ranking.raise(sale.item, std::mem::replace(&mut levels[index], level), level);
             }
             self.counted += 1;
         }

@@ -5,7 +5,7 @@ use docent_feedback::popularity_counts::{BucketLayout, GoalSignal, PopularityCou
 use docent_types::burst::HistoryDepth;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::BinaryHeap;
 
 /// A like without its user, ordered by time. Times are in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -33,42 +33,64 @@ impl ReplayedLike {
     }
 }
 
-/// Returns, for each of `memories`, the fingerprints of the items that were popular just before `now_ms`, best first.
-pub fn rank_likes(
-    likes: &[ReplayedLike],
-    goals: &[ReplayedLike],
-    now_ms: i64,
+/// A like, and whether it counts as reaching the goal and not as a like.
+type ReplayedSignal = (ReplayedLike, bool);
+
+/// Adds the signals that count just before `now_ms`.
+fn count_signals(counts: &mut PopularityCounts, signals: &[ReplayedSignal], now_ms: i64, layout: BucketLayout) {
+    for (like, is_goal) in signals.iter().filter(|(like, _)| like.counts_at(now_ms)) {
+        counts.add_signal(if *is_goal { like.to_goal_signal() } else { like.to_like_signal() }, layout);
+    }
+}
+
+/// The likes of some period, in the orders in which they are quickest to count.
+pub struct PopularityReplay {
+    by_time: Vec<ReplayedSignal>,
+    by_item: Vec<ReplayedSignal>,
     anonymity_threshold: u32,
-    memories: &[Option<PopularityDecay>],
-) -> Vec<Vec<u64>> {
-    let layout = BucketLayout::at(now_ms);
-    let mut catalog = PopularityCounts::default();
-    let mut items: HashMap<u64, PopularityEntry, foldhash::fast::RandomState> = HashMap::default();
-    let likes = likes.iter().map(|like| (like, like.to_like_signal()));
-    let goals = goals.iter().map(|goal| (goal, goal.to_goal_signal()));
-    for (like, signal) in likes.chain(goals).filter(|(like, _)| like.counts_at(now_ms)) {
-        items.entry(like.item).or_default().counts.add_signal(signal, layout);
-        catalog.add_signal(signal, layout);
+}
+
+impl PopularityReplay {
+    pub fn new(likes: &[ReplayedLike], goals: &[ReplayedLike], anonymity_threshold: u32) -> PopularityReplay {
+        let goals = goals.iter().map(|goal| (*goal, true));
+        let mut by_time = Vec::from_iter(likes.iter().map(|like| (*like, false)).chain(goals));
+        by_time.sort_unstable_by_key(|(like, _)| like.time_ms);
+        let mut by_item = by_time.clone();
+        by_item.sort_by_key(|(like, _)| like.item);
+        PopularityReplay { by_time, by_item, anonymity_threshold }
     }
 
-    let mut index = PopularityIndex::default();
-    index.set_time(now_ms);
-    index.set_anonymity_threshold(anonymity_threshold);
-    index.add_catalog_counts(&catalog);
-    let mut rankings = Vec::with_capacity(memories.len());
-    for &short_memory in memories {
-        let rules = ScoreRules { short_memory, ..index.rules };
-        let mut ranked = Vec::with_capacity(items.len());
-        for (item, entry) in &items {
-            let score = entry.decayed_score(index.now, &rules).value;
-            if score > 0 {
-                ranked.push((Reverse(score), *item));
+    /// Returns, for each of `memories`, the fingerprints of the `limit` most popular items just before `now_ms`, best
+    /// first.
+    pub fn rank(&self, now_ms: i64, memories: &[Option<PopularityDecay>], limit: usize) -> Vec<Vec<u64>> {
+        let layout = BucketLayout::at(now_ms);
+        let mut catalog = PopularityCounts::default();
+        count_signals(&mut catalog, &self.by_time, now_ms, layout);
+        let mut index = PopularityIndex::default();
+        index.set_time(now_ms);
+        index.set_anonymity_threshold(self.anonymity_threshold);
+        index.add_catalog_counts(&catalog);
+
+        let rules = Vec::from_iter(memories.iter().map(|&short_memory| ScoreRules { short_memory, ..index.rules }));
+        let mut rankings = vec![BinaryHeap::with_capacity(limit + 1); memories.len()];
+        let mut entry = PopularityEntry::default();
+        for signals in self.by_item.chunk_by(|(a, _), (b, _)| a.item == b.item) {
+            entry.counts.buckets.clear();
+            count_signals(&mut entry.counts, signals, now_ms, layout);
+            for (ranking, rules) in rankings.iter_mut().zip(&rules) {
+                let score = entry.decayed_score(index.now, rules).value;
+                let key = (Reverse(score), signals[0].0.item);
+                if score > 0 && (ranking.len() < limit || ranking.peek().is_some_and(|worst| key < *worst)) {
+                    ranking.push(key);
+                }
+                if ranking.len() > limit {
+                    ranking.pop();
+                }
             }
         }
-        ranked.sort_unstable();
-        rankings.push(ranked.into_iter().map(|(_, item)| item).collect());
+        let into_items = |ranking: BinaryHeap<_>| ranking.into_sorted_vec().into_iter().map(|(_, item)| item).collect();
+        rankings.into_iter().map(into_items).collect()
     }
-    rankings
 }
 
 #[cfg(test)]
@@ -79,6 +101,6 @@ mod tests {
     fn a_user_counts_once_for_an_item_and_the_future_does_not_count() {
         let likes = [(1, 1, Some(2)), (2, 1, Some(3)), (3, 1, None), (4, 2, None), (5, 2, Some(9)), (9, 3, None)];
         let likes = likes.map(|(time_ms, item, replaced_ms)| ReplayedLike { time_ms, item, replaced_ms });
-        assert_eq!(rank_likes(&likes, &[], 9, 1, &[None]), [[2, 1]]);
+        assert_eq!(PopularityReplay::new(&likes, &[], 1).rank(9, &[None], 5), [[2, 1]]);
     }
 }

@@ -5,8 +5,9 @@ use super::ndcg;
 use crate::composite::training::list_sample::{ListSample, WantedItems};
 use crate::ranker::best_sellers::{BestSellers, PairedNdcg, compare_with_best_sellers};
 use crate::ranker::learned::{MIN_REPLAYED_USERS, ndcg_gain};
+use docent_model::ranker::NDCG_CUTOFF;
 use docent_serving::popularity::PopularityDecay;
-use docent_serving::popularity::replay::rank_likes;
+use docent_serving::popularity::replay::PopularityReplay;
 use docent_types::DAY_MS;
 use docent_types::quality::lists::NEW_VISITORS;
 
@@ -30,18 +31,15 @@ pub(super) struct PopularReplay<'a> {
 impl PopularReplay<'_> {
     /// Returns the metrics of [`NEW_VISITORS`], and the half-life that serving is to use if it is not 0.
     pub(super) fn evaluate(&self) -> (Vec<(String, f64)>, Option<u16>) {
-        let half_life_hours = self.choose_half_life();
-        let scores = self.score_new_visitors(PopularityDecay::from_half_life(half_life_hours));
+        let goals = if self.counts_goals { self.sample.sales.as_slice() } else { &[] };
+        let likes = PopularityReplay::new(&self.sample.popular_likes, goals, self.anonymity_threshold);
+        let half_life_hours = self.choose_half_life(&likes);
+        let scores = self.score_new_visitors(&likes, PopularityDecay::from_half_life(half_life_hours));
         (compare_with_best_sellers(NEW_VISITORS, &scores), (half_life_hours > 0).then_some(half_life_hours))
     }
 
-    fn rank(&self, now_ms: i64, memories: &[Option<PopularityDecay>]) -> Vec<Vec<u64>> {
-        let goals = if self.counts_goals { self.sample.sales.as_slice() } else { &[] };
-        rank_likes(&self.sample.popular_likes, goals, now_ms, self.anonymity_threshold, memories)
-    }
-
     /// Returns the best of the half-lives that significantly beat the slow decay alone, or 0.
-    fn choose_half_life(&self) -> u16 {
+    fn choose_half_life(&self, likes: &PopularityReplay) -> u16 {
         let moment_count = MAX_RECOUNTED_LIKES / self.sample.popular_likes.len().max(1);
         let moment_count = moment_count.clamp(REPORTED_MOMENTS, MAX_VALIDATION_MOMENTS);
         let groups = latest_groups(&self.sample.earlier_visitors, moment_count);
@@ -50,7 +48,8 @@ impl PopularReplay<'_> {
         }
         let mut ndcgs = HALF_LIVES_HOURS.map(|_| Vec::new());
         for visitors in groups {
-            let rankings = self.rank(visitors[0].time_ms, &HALF_LIVES_HOURS.map(PopularityDecay::from_half_life));
+            let rankings =
+                likes.rank(visitors[0].time_ms, &HALF_LIVES_HOURS.map(PopularityDecay::from_half_life), NDCG_CUTOFF);
             for (ndcgs, ranking) in ndcgs.iter_mut().zip(rankings) {
                 ndcgs.extend(visitors.iter().map(|visitor| ndcg(ranking.iter().copied(), visitor)));
             }
@@ -60,13 +59,13 @@ impl PopularReplay<'_> {
         significant.max_by(|a, b| a.0.sum.total_cmp(&b.0.sum)).map_or(0, |(_, hours)| hours)
     }
 
-    fn score_new_visitors(&self, memory: Option<PopularityDecay>) -> Vec<PairedNdcg> {
+    fn score_new_visitors(&self, likes: &PopularityReplay, memory: Option<PopularityDecay>) -> Vec<PairedNdcg> {
         let new_visitors = &self.sample.new_visitors;
         let mut baseline = BestSellers::new(&self.sample.sales);
         let mut scores = Vec::new();
         for visitors in new_visitors.chunks(new_visitors.len().div_ceil(REPORTED_MOMENTS).max(1)) {
             let now_ms = visitors[0].time_ms;
-            let popular = self.rank(now_ms, &[memory]).swap_remove(0);
+            let popular = likes.rank(now_ms, &[memory], NDCG_CUTOFF).swap_remove(0);
             let rankings = baseline.advance_to(now_ms);
             for visitor in visitors {
                 let best_sellers = rankings.map(|ranking| ndcg(ranking.items(), visitor));

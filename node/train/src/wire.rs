@@ -27,7 +27,9 @@ pub fn read_floats(bytes: &[u8], row: &mut [f32]) {
 
 /// Decodes `bytes` as floats and appends them to `values`, ignoring an incomplete last value.
 pub fn extend_floats(bytes: &[u8], values: &mut Vec<f32>) {
-    values.extend(bytes.as_chunks().0.iter().map(|four| f32::from_le_bytes(*four)));
+    let start = values.len();
+    values.resize(start + bytes.len() / size_of::<f32>(), 0.0);
+    read_floats(bytes, &mut values[start..]);
 }
 
 /// Decodes `bytes` as floats, ignoring an incomplete last value.
@@ -108,5 +110,10 @@ impl<'a> ByteReader<'a> {
 
 /// Encodes a value with postcard.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_vec(value).expect("encoding into a Vec cannot fail")
+    encode_with_capacity(value, 0)
+}
+
+/// Like [`encode`], into a buffer that starts with room for this many bytes.
+pub fn encode_with_capacity<T: Serialize>(value: &T, capacity: usize) -> Vec<u8> {
+    postcard::serialize_with_flavor(value, Vec::with_capacity(capacity)).expect("encoding into a Vec cannot fail")
 }

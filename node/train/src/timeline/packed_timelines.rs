@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crc32c::crc32c;
 use docent_types::context::{EventDetails, UserSideFeatures};
 use docent_types::scratch::{ScratchAccess, ScratchFile, ScratchSpace};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::ops::{Index, Range};
 use std::sync::{Arc, OnceLock};
@@ -14,6 +15,8 @@ use std::{fmt, io};
 
 /// The size of the pieces in which timelines are written to a file.
 const WRITE_CHUNK_BYTES: usize = 1 << 20;
+/// The size of a read that continues the one before. Most passes read every row in turn.
+const READ_AHEAD_BYTES: usize = 32 << 10;
 
 /// The delta-encoded event timelines of some users, indexed by each user's row in the training matrix.
 ///
@@ -35,12 +38,22 @@ struct SpilledTimelines {
     /// The CRC-32C of each row.
     checksums: Vec<u32>,
     first_read_error: OnceLock<io::Error>,
+    /// The offset and the bytes of the last read.
+    last_read: Mutex<(usize, Bytes)>,
 }
 
 impl SpilledTimelines {
-    fn read(&self, row: usize, range: Range<usize>) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0_u8; range.len()];
-        self.file.read_exact_at(&mut bytes, range.start as u64)?;
+    fn read(&self, row: usize, range: Range<usize>) -> io::Result<Bytes> {
+        let (mut offset, mut buffer) = self.last_read.lock().clone();
+        if range.start < offset || range.end > offset + buffer.len() {
+            let is_sequential = (offset..=offset + buffer.len()).contains(&range.start);
+            let ahead = if is_sequential { READ_AHEAD_BYTES.min(self.size_bytes - range.start) } else { 0 };
+            let mut bytes = vec![0_u8; range.len().max(ahead)];
+            self.file.read_exact_at(&mut bytes, range.start as u64)?;
+            (offset, buffer) = (range.start, bytes.into());
+            *self.last_read.lock() = (offset, buffer.clone());
+        }
+        let bytes = buffer.slice(range.start - offset..range.end - offset);
         if crc32c(&bytes) != self.checksums[row] {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "its checksum does not match"));
         }
@@ -188,7 +201,13 @@ impl PackedTimelines {
         let mut chunks = self.bytes.chunks(WRITE_CHUNK_BYTES).map(Bytes::copy_from_slice);
         let Some(file) = scratch.store(ScratchAccess::Job, size_bytes as u64, &mut chunks) else { return };
         let checksums = (0..self.len()).map(|row| crc32c(&self.bytes[self.byte_range(row)])).collect();
-        self.spilled = Some(SpilledTimelines { file, size_bytes, checksums, first_read_error: OnceLock::new() });
+        self.spilled = Some(SpilledTimelines {
+            file,
+            size_bytes,
+            checksums,
+            first_read_error: OnceLock::new(),
+            last_read: Mutex::default(),
+        });
         self.bytes = Vec::new();
     }
 
@@ -326,6 +345,7 @@ mod tests {
         table.check_reads().unwrap();
 
         *file.0.lock().last_mut().unwrap() ^= 1;
+        *table.spilled.as_mut().unwrap().last_read.get_mut() = Default::default();
         assert_eq!(table.decode(0), timelines[0]);
         table.decode(1);
         assert!(table.check_reads().unwrap_err().to_string().contains("checksum"));

@@ -19,7 +19,7 @@ use std::{
     },
 };
 
-/// A worker's timelines move to a scratch file from this total size on. Each read then costs a system call.
+/// A worker's timelines move to a scratch file from this total size on.
 const MIN_SPILLED_TIMELINE_BYTES: usize = 16 << 20;
 
 /// A worker's users, with the lists of rows that it exchanges with each owner.

@@ -1,7 +1,7 @@
 //! Linear weights that shift with the length of the history, fitted by Newton's method.
 
 use super::{FEATURE_COUNT, FeatureVector, QueryFeatures, RankingExample};
-use crate::arithmetic::dot;
+use crate::arithmetic::{add_scaled, dot};
 use serde::{Deserialize, Serialize};
 
 /// The number of weight vectors in a [`LinearRanker`].
@@ -13,8 +13,11 @@ pub const WEAK_RIDGE_PENALTY: f64 = 1.0;
 const FIXED_WEIGHT_PENALTY: f64 = 1e9;
 /// The maximum number of Newton steps. The loss is convex, and about eight are usually enough.
 const MAX_NEWTON_ROUNDS: usize = 24;
-/// Fitting stops after a step that lowers the total loss by less than this many nats.
+/// Fitting stops with a step that lowers the total loss by less than this many nats.
 pub const MIN_LOSS_IMPROVEMENT: f64 = 0.5;
+/// The number of draws from which the covariance of an example's features is estimated, if it has more candidates. The
+/// gradient is exact, so this affects the way to the minimum and not the minimum.
+const COVARIANCE_DRAWS: usize = 32;
 
 /// A linear model in which a feature has the weight `base + early / sqrt(1 + history_len)`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -73,8 +76,11 @@ impl LinearRanker {
         let mut step = initial.newton_step();
         for _ in 0..MAX_NEWTON_ROUNDS {
             let mut candidate = best;
-            for (weight, change) in candidate.parameters_mut().zip(step) {
+            for (weight, change) in candidate.parameters_mut().zip(step.changes) {
                 *weight -= change as f32;
+            }
+            if step.expected_improvement < MIN_LOSS_IMPROVEMENT {
+                return candidate;
             }
 
             let approximation = QuadraticApproximation::new(&candidate, prior, examples);
@@ -87,7 +93,7 @@ impl LinearRanker {
                 return candidate;
             } else {
                 // The step overshot, so backtrack.
-                step = step.map(|change| change / 3.0);
+                step.changes = step.changes.map(|change| change / 3.0);
             }
         }
         best
@@ -100,6 +106,46 @@ impl LinearRanker {
     fn parameters_mut(&mut self) -> impl Iterator<Item = &mut f32> {
         self.base.iter_mut().chain(&mut self.early)
     }
+}
+
+/// Returns the weighted sum of the [columns](super::PackedFeatures::columns) for each candidate.
+pub(super) fn sum_columns(weights: &FeatureVector, columns: &[(usize, Vec<f32>)], candidate_count: usize) -> Vec<f32> {
+    let mut scores = vec![0.0; candidate_count];
+    for (feature, column) in columns {
+        add_scaled(&mut scores, weights[*feature], column);
+    }
+    scores
+}
+
+/// Returns the indexes of the candidates from which a covariance is computed, each with the square root of the mass that
+/// it stands for. `masses` sum to `total`. Systematic sampling needs no random numbers.
+fn draw_candidates(masses: &[f32], total: f32) -> Vec<(usize, f32)> {
+    if masses.len() <= COVARIANCE_DRAWS {
+        return masses.iter().map(|mass| mass.sqrt()).enumerate().collect();
+    }
+    let interval = total / COVARIANCE_DRAWS as f32;
+    let mut drawn = Vec::with_capacity(COVARIANCE_DRAWS + 1);
+    let mut accumulated = interval / 2.0;
+    for (index, &mass) in masses.iter().enumerate() {
+        if mass >= interval {
+            drawn.push((index, mass.sqrt()));
+            continue;
+        }
+        accumulated += mass;
+        if accumulated >= interval {
+            accumulated -= interval;
+            drawn.push((index, interval.sqrt()));
+        }
+    }
+    drawn
+}
+
+/// The way to the minimum of a [`QuadraticApproximation`].
+struct NewtonStep {
+    /// What is to be subtracted from each parameter.
+    changes: [f64; PARAMETER_COUNT],
+    /// By how much the approximation falls.
+    expected_improvement: f64,
 }
 
 /// The loss, gradient and Hessian at one set of weights.
@@ -148,46 +194,32 @@ impl QuadraticApproximation {
 
     /// Adds one example. Its Hessian is the covariance of the candidates' features under the softmax distribution.
     fn add(&mut self, weights: &FeatureVector, example: &RankingExample) {
-        let candidates = example.candidates.unpack();
-        let scores: Vec<f32> = candidates.iter().map(|features| dot(weights, features)).collect();
-        let (loss, derivatives) = example.loss(&scores);
-        let weight = example.weight();
-        self.loss += loss;
-
         // A feature that is the same for all candidates affects no probability, and about half of them are.
-        let Some(first) = candidates.first() else { return };
-        let varying = example
-            .candidates
-            .varying_features()
-            .iter()
-            .copied()
-            .filter(|feature| candidates.iter().any(|other| other[*feature] != first[*feature]));
-        let varying: Vec<usize> = varying.collect();
+        let mut columns = example.candidates.columns();
+        let (loss, derivatives) = example.loss(&sum_columns(weights, &columns, example.candidates.len()));
+        self.loss += loss;
+        let (slopes, masses): (Vec<f32>, Vec<f32>) =
+            derivatives.into_iter().map(|(slope, mass)| (slope as f32, mass as f32)).unzip();
+        let total_mass = example.weight() as f32;
+        let drawn = draw_candidates(&masses, total_mass);
         // By the chain rule, the derivatives of each weight vector get that vector's factor.
         let factors = term_factors(example.query).map(f64::from);
 
-        // Each column holds a feature's deviations from its mean, scaled so that a dot product gives a covariance.
-        let scales: Vec<f32> = derivatives.iter().map(|(_, mass)| (*mass as f32).sqrt()).collect();
-        let mut columns: Vec<Vec<f32>> = Vec::with_capacity(varying.len());
-        for &feature in &varying {
-            let mut gradient = 0.0;
-            let mut weighted_sum = 0.0;
-            for (features, (slope, mass)) in candidates.iter().zip(&derivatives) {
-                gradient += slope * f64::from(features[feature]);
-                weighted_sum += mass * f64::from(features[feature]);
-            }
+        // The slopes sum to 0, so subtracting a feature's mean leaves its gradient the same, with less rounding.
+        for (feature, column) in &mut columns {
+            let mean = dot(&masses, column) / total_mass;
+            column.iter_mut().for_each(|value| *value -= mean);
+            let gradient = f64::from(dot(&slopes, column));
             for (term, factor) in factors.iter().enumerate() {
-                self.gradient[term * FEATURE_COUNT + feature] += factor * gradient;
+                self.gradient[term * FEATURE_COUNT + *feature] += factor * gradient;
             }
-            let mean = (weighted_sum / weight) as f32;
-            let deviations = candidates.iter().map(|features| features[feature] - mean);
-            columns.push(deviations.zip(&scales).map(|(deviation, scale)| deviation * scale).collect());
+            // The dot product of two such columns is a covariance.
+            *column = drawn.iter().map(|(index, scale)| column[*index] * scale).collect();
         }
 
-        for (index, (&feature, column)) in varying.iter().zip(&columns).enumerate() {
-            for (&other, other_column) in varying.iter().zip(&columns).take(index + 1) {
-                let covariance = f64::from(dot(column, other_column));
-                self.add_covariance(feature, other, covariance, &factors);
+        for (index, (feature, column)) in columns.iter().enumerate() {
+            for (other, other_column) in &columns[..=index] {
+                self.add_covariance(*feature, *other, f64::from(dot(column, other_column)), &factors);
             }
         }
     }
@@ -204,7 +236,8 @@ impl QuadraticApproximation {
 
     /// Solves `hessian * step = gradient` by Gauss-Jordan elimination. The Hessian is positive definite, so no pivoting
     /// is needed.
-    fn newton_step(mut self) -> [f64; PARAMETER_COUNT] {
+    fn newton_step(mut self) -> NewtonStep {
+        let gradient = self.gradient;
         for pivot in 0..PARAMETER_COUNT {
             let pivot_row = self.hessian[pivot];
             let pivot_gradient = self.gradient[pivot];
@@ -216,7 +249,10 @@ impl QuadraticApproximation {
                 self.gradient[row] -= factor * pivot_gradient;
             }
         }
-        std::array::from_fn(|index| self.gradient[index] / self.hessian[index][index])
+        let changes = std::array::from_fn(|index| self.gradient[index] / self.hessian[index][index]);
+        let expected_improvement =
+            gradient.iter().zip(&changes).map(|(slope, change)| slope * change).sum::<f64>() / 2.0;
+        NewtonStep { changes, expected_improvement }
     }
 }
 
@@ -257,5 +293,22 @@ mod tests {
 
         let unmoved = weights.fit_with_prior(&WeightPrior { weights, ridge_penalty: 1.0, fixed: &[0] }, &examples);
         assert!((unmoved.weights_for(new)[0] - 4.0).abs() < 1e-3, "{unmoved:?}");
+    }
+
+    #[test]
+    fn a_rare_feature_of_long_lists_gets_its_log_odds() {
+        let example = |number: u32| {
+            let marked = number % 401;
+            let features = |candidate| std::array::from_fn(|feature| f32::from(feature == 0 && candidate == marked));
+            let hit = if number.is_multiple_of(5) { marked } else { (marked + 1) % 401 };
+            RankingExample {
+                candidates: (0..401).map(features).collect(),
+                hits: vec![Hit::new(hit)],
+                ..Default::default()
+            }
+        };
+        let examples = Vec::from_iter((0..2_000).map(example));
+        let fitted = LinearRanker::default().fit(&Vec::from_iter(&examples));
+        assert!((fitted.weights_for(QueryFeatures::default())[0] - 100f32.ln()).abs() < 0.03, "{fitted:?}");
     }
 }

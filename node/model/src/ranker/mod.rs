@@ -5,7 +5,6 @@
 //! on no other candidate, so lists from different shards can be merged by score.
 
 mod feature_array;
-mod feature_columns;
 mod feature_list;
 mod linear;
 mod packed_features;
@@ -18,6 +17,7 @@ use crate::arithmetic::{dot, exp};
 use crate::kernel::trees::add_tree_values;
 use crate::metrics::RankingMetrics;
 use serde::{Deserialize, Serialize};
+use std::cell::LazyCell;
 
 /// The number of features that may follow the built-in ones, such as the window features of a schema.
 pub const MAX_CUSTOM_FEATURES: usize = 8;
@@ -80,7 +80,6 @@ impl Hit {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RankingExample {
     pub query: QueryFeatures,
-    #[serde(with = "feature_columns")]
     pub candidates: PackedFeatures,
     pub hits: Vec<Hit>,
     /// The number of items that the user went on to like, including those that are not candidates.
@@ -147,6 +146,20 @@ impl RankingExample {
         (loss, derivatives)
     }
 
+    /// Returns the candidates' scores under each ranker, less a constant that changes neither their order nor the loss.
+    pub fn relative_scores<'a>(&self, rankers: impl IntoIterator<Item = &'a Ranker>) -> Vec<Vec<f32>> {
+        let columns = LazyCell::new(|| self.candidates.columns());
+        let rows = LazyCell::new(|| self.candidates.unpack());
+        let score = |ranker: &Ranker| {
+            if ranker.trees.is_empty() {
+                linear::sum_columns(&ranker.linear.weights_for(self.query), &columns, self.candidates.len())
+            } else {
+                ranker.scores(self.query, &rows)
+            }
+        };
+        rankers.into_iter().map(score).collect()
+    }
+
     /// Returns true if the user went on to like the candidate with this index.
     pub fn is_hit(&self, candidate: u32) -> bool {
         self.hits.iter().any(|hit| hit.candidate == candidate)
@@ -170,6 +183,12 @@ pub struct RegressionTree {
 }
 
 impl RegressionTree {
+    /// Returns the tree with all of its values multiplied by `factor`.
+    #[must_use]
+    pub fn scaled(&self, factor: f32) -> RegressionTree {
+        RegressionTree { values: self.values.map(|value| value * factor), ..*self }
+    }
+
     fn child(&self, node: usize, features: &FeatureVector) -> usize {
         let (feature, threshold) = self.splits[node];
         2 * node + 1 + usize::from(features[usize::from(feature)] >= threshold)

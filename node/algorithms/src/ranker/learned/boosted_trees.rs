@@ -7,7 +7,7 @@ use docent_model::ranker::{
     TREE_DEPTH,
 };
 use docent_train::TrainError;
-use forust_ml::binning::bin_matrix;
+use forust_ml::binning::{TiledBins, bin_matrix};
 use forust_ml::constraints::ConstraintMap;
 use forust_ml::data::JaggedMatrix;
 use forust_ml::gradientbooster::GrowPolicy;
@@ -35,9 +35,9 @@ pub(super) fn fit_boosted_trees(
     if trees == 0 {
         return Ok(ranker);
     }
-    let (examples, mut scores): (Vec<RankingExample>, Vec<Vec<f32>>) =
-        examples.iter().map(|example| sample_candidates(&ranker, example)).unzip();
-    let rows: usize = examples.iter().map(|example| example.candidates.len()).sum();
+    let mut scores = Vec::new();
+    let examples = Vec::from_iter(examples.iter().map(|example| sample_candidates(&ranker, example, &mut scores)));
+    let rows = scores.len();
     let features = varying_features(&examples);
     if features.is_empty() || examples.len() < MIN_EXAMPLES {
         return Ok(ranker);
@@ -45,15 +45,21 @@ pub(super) fn fit_boosted_trees(
 
     let binned = bin_features(&examples, &features, rows)?;
     let data = Matrix::new(&binned.bins, rows, features.len());
+    let tiles = TiledBins::new(&data, &binned.cuts, false);
     let columns = Vec::from_iter(0..features.len());
     for _ in 0..trees {
         if stop.load(Ordering::Relaxed) {
             return Err(TrainError::Cancelled);
         }
-        let derivatives = examples.iter().zip(&scores).flat_map(|(example, scores)| example.loss(scores).1);
-        let (gradients, hessians): (Vec<f32>, Vec<f32>) = derivatives.map(|(a, b)| (a as f32, b as f32)).unzip();
+        let mut gradients = Vec::with_capacity(rows);
+        let mut hessians = Vec::with_capacity(rows);
+        for example in &examples {
+            let (_, derivatives) = example.loss(&scores[gradients.len()..][..example.candidates.len()]);
+            gradients.extend(derivatives.iter().map(|(slope, _)| *slope as f32));
+            hessians.extend(derivatives.iter().map(|(_, curvature)| *curvature as f32));
+        }
         let mut grown = tree::Tree::new();
-        grown.fit(
+        let rows_by_node = grown.fit_with_tiles(
             &data,
             data.index.clone(),
             &columns,
@@ -66,12 +72,15 @@ pub(super) fn fit_boosted_trees(
             false,
             &SampleMethod::None,
             &GrowPolicy::DepthWise,
+            Some(&tiles),
         );
+        // It is missing only if a split has an empty side, and every later tree would repeat that split.
+        let Some(rows_by_node) = rows_by_node else { break };
+        for (leaf_rows, value) in rows_by_node.leaves(&grown) {
+            leaf_rows.iter().for_each(|row| scores[*row] += value as f32);
+        }
         let mut tree = RegressionTree::default();
         copy_subtree(&grown, 0, &mut tree, 0, &features);
-        for (scores, example) in scores.iter_mut().zip(&examples) {
-            tree.add_to(scores, &example.candidates.unpack());
-        }
         ranker.trees.push(tree);
     }
     Ok(ranker)
@@ -118,13 +127,14 @@ fn varying_features(examples: &[RankingExample]) -> Vec<usize> {
     (0..FEATURE_COUNT).filter(|feature| is_varying[*feature]).collect()
 }
 
-/// Returns an example with its hits and a sample of its other candidates, and the scores from which boosting starts.
+/// Returns an example with its hits and a sample of its other candidates. The scores from which their boosting starts
+/// are appended to `sample_scores`.
 ///
 /// Most candidates have a tiny probability under the linear ranker and hardly affect a tree, but cost as much as any
 /// other. A candidate is therefore kept with a probability `q` that is proportional to that probability, and `-ln q` is
 /// added to its score, so that it stands for the ones that were left out (Bengio and Senécal, *Quick training of
 /// probabilistic neural nets by importance sampling*, 2003). Systematic sampling needs no random numbers.
-fn sample_candidates(ranker: &Ranker, example: &RankingExample) -> (RankingExample, Vec<f32>) {
+fn sample_candidates(ranker: &Ranker, example: &RankingExample, sample_scores: &mut Vec<f32>) -> RankingExample {
     let candidates = example.candidates.unpack();
     let scores = ranker.scores(example.query, &candidates);
     let max_score = scores.iter().copied().fold(f32::MIN, f32::max);
@@ -135,7 +145,6 @@ fn sample_candidates(ranker: &Ranker, example: &RankingExample) -> (RankingExamp
     let RankingExample { query, relevant_count, .. } = *example;
     let mut sample = RankingExample { query, relevant_count, ..RankingExample::default() };
     let mut sampled_candidates = Vec::new();
-    let mut sample_scores = Vec::new();
     let mut accumulated_probability = 0.5;
     for (index, features) in candidates.iter().enumerate() {
         let hit = example.hits.iter().find(|hit| hit.candidate as usize == index);
@@ -154,7 +163,7 @@ fn sample_candidates(ranker: &Ranker, example: &RankingExample) -> (RankingExamp
         }
     }
     sample.candidates = PackedFeatures::new(&sampled_candidates);
-    (sample, sample_scores)
+    sample
 }
 
 /// Returns the settings for growing a tree. The Hessians of one list sum to about 1, so a minimum leaf weight of 5
@@ -166,7 +175,7 @@ fn splitter() -> MissingImputerSplitter {
         max_delta_step: 0.0,
         gamma: 0.0,
         min_leaf_weight: 5.0,
-        learning_rate: 0.15,
+        learning_rate: 0.3,
         allow_missing_splits: false,
         constraints_map: ConstraintMap::new(),
     }

@@ -1,13 +1,11 @@
 //! Decides whether the sequence model improves the ranker, by cross-validating linear weights with and without its
 //! features.
 
-use super::training::{MIN_REPLAYED_USERS, fit_without_half, loss_by_user, ndcg_by_user, ndcg_gain};
+use super::training::{MIN_REPLAYED_USERS, as_served, fit_linear_halves, loss_by_user, ndcg_by_user, ndcg_gain};
 use crate::ranker::ReplayedUser;
 use crate::ranker::features::{SEQUENCE_FEATURES, default_weights};
 use docent_model::blend::search::NdcgGain;
-use docent_model::parallel;
 use docent_model::ranker::{PackedFeatures, VisitRankers};
-use std::sync::atomic::AtomicBool;
 
 /// Linear weights for each half of the users, fitted on the other half, and each user's results under them.
 struct CrossValidation {
@@ -17,22 +15,22 @@ struct CrossValidation {
 }
 
 impl CrossValidation {
-    /// The search for each half's weights begins at its entry in `start`.
-    fn new(users: &[ReplayedUser], start: &[VisitRankers; 2], threads: usize) -> CrossValidation {
-        let fitted = parallel::map(threads, vec![0, 1], |half: u8| {
-            // Only the fitting of trees can fail or be stopped.
-            let start = &start[usize::from(half)];
-            fit_without_half(users, Some(half), start, [0; 2], &AtomicBool::new(false))
-                .unwrap_or_else(|_| start.clone())
-        });
-        let rankers = [fitted[0].clone(), fitted[1].clone()];
+    fn new(users: &[ReplayedUser], rankers: [VisitRankers; 2]) -> CrossValidation {
+        let served = rankers.clone().map(|ranker| as_served(users, ranker));
         let validated: Vec<&ReplayedUser> = users.iter().collect();
-        CrossValidation {
-            losses: loss_by_user(&validated, &rankers),
-            ndcg: ndcg_by_user(&validated, &rankers),
-            rankers,
+        CrossValidation { losses: loss_by_user(&validated, &served), ndcg: ndcg_by_user(&validated, &served), rankers }
+    }
+}
+
+/// Returns the rankers with weights of exactly 0 for the sequence features.
+fn without_sequence_weights(mut rankers: VisitRankers) -> VisitRankers {
+    for linear in [&mut rankers.within_visit.linear, &mut rankers.visit_start.linear] {
+        for feature in SEQUENCE_FEATURES {
+            linear.base[feature] = 0.0;
+            linear.early[feature] = 0.0;
         }
     }
+    rankers
 }
 
 fn candidates_mut(users: &mut [ReplayedUser]) -> impl Iterator<Item = &mut PackedFeatures> {
@@ -45,29 +43,30 @@ fn candidates_mut(users: &mut [ReplayedUser]) -> impl Iterator<Item = &mut Packe
 }
 
 /// Sets the sequence features of all examples to 0 unless they improve the ranking, so that a ranker which is fitted
-/// afterwards ignores them. Returns their gain in NDCG, or `None` if the version has no sequence model.
+/// afterwards ignores them. Returns the [linear weights](fit_linear_halves) for the remaining features, and the gain of
+/// the sequence features in NDCG, which is `None` if the version has no sequence model.
 ///
 /// They must raise NDCG, and lower the loss by more than one standard error, because NDCG alone is too noisy.
-pub(super) fn clear_features_unless_useful(users: &mut [ReplayedUser], threads: usize) -> Option<NdcgGain> {
-    if candidates_mut(users)
-        .flat_map(|packed| packed.unpack())
-        .all(|features| SEQUENCE_FEATURES.iter().all(|feature| features[*feature] == 0.0))
-    {
-        return None;
+pub(super) fn select_features(users: &mut [ReplayedUser]) -> ([VisitRankers; 2], Option<NdcgGain>) {
+    let rankers = fit_linear_halves(users, &default_weights().into());
+    if !candidates_mut(users).any(|packed| SEQUENCE_FEATURES.iter().any(|feature| packed.has_value(*feature))) {
+        return (rankers, None);
     }
-    let with_features = CrossValidation::new(users, &[default_weights(); 2].map(VisitRankers::from), threads);
+    let with_features = CrossValidation::new(users, rankers);
     for candidates in candidates_mut(users) {
         candidates.set_disabled_features(&SEQUENCE_FEATURES);
     }
-    let without_features = CrossValidation::new(users, &with_features.rankers, threads);
+    let rankers = fit_linear_halves(users, &without_sequence_weights(with_features.rankers[0].clone()));
+    let without_features = CrossValidation::new(users, rankers);
 
     let gain = ndcg_gain(&with_features.ndcg, &without_features.ndcg);
     let loss_gain = ndcg_gain(&without_features.losses, &with_features.losses);
     let has_enough_users = with_features.ndcg.len() >= MIN_REPLAYED_USERS;
     if has_enough_users && gain.mean() > 0.0 && loss_gain.mean() > loss_gain.standard_error() {
         restore_features(users);
+        return (with_features.rankers, Some(gain));
     }
-    Some(gain)
+    (without_features.rankers, Some(gain))
 }
 
 /// Gives the examples their sequence features back.
@@ -95,7 +94,7 @@ mod tests {
             ReplayedUser { half: (number % 2) as u8, examples, replay_point_count: 1, ..ReplayedUser::default() }
         };
         let mut users: Vec<ReplayedUser> = (0..200).map(user).collect();
-        assert!(clear_features_unless_useful(&mut users, 1).is_some());
+        assert!(select_features(&mut users).1.is_some());
         candidates_mut(&mut users)
             .flat_map(|packed| packed.unpack())
             .all(|features| features[BuiltInFeature::SequenceNew as usize] != 0.0)

@@ -67,8 +67,8 @@ pub(crate) fn fit_ranker(
             example.smooth_labels(LABEL_SMOOTHING);
         }
     }
-    let sequence_gain = sequence_selection::clear_features_unless_useful(&mut users, threads);
-    let mut fitted = select_ranker(&users, options.trees, threads, stop)?;
+    let (linear_halves, sequence_gain) = sequence_selection::select_features(&mut users);
+    let mut fitted = select_ranker(&users, linear_halves, options.trees, threads, stop)?;
     let mut terms = TermParameters::default();
     if let ModelRanker::Learned(scorer) = &fitted.ranker {
         terms.freshness = Some(fit_freshness(scorer, &users, &mut fitted.metrics));
@@ -97,27 +97,30 @@ pub(crate) fn fit_ranker(
     use_imported_trees(fitted, trees, &users, threads)
 }
 
-/// Selects the ranker.
+/// Selects the ranker. `linear_halves` are the results of [`fit_linear_halves`].
 fn select_ranker(
     all_users: &[ReplayedUser],
+    linear_halves: [VisitRankers; 2],
     trees: u16,
     threads: usize,
     stop: &AtomicBool,
 ) -> Result<FittedRanker, TrainError> {
     let users: Vec<&ReplayedUser> = all_users.iter().collect();
     let defaults = VisitRankers::from(default_weights());
-    let fit_half = |half| fit_without_half(all_users, Some(half), &defaults, [trees; 2], stop);
+    let fit_half = |half: u8| {
+        let tree_count = (trees + u16::from(half)) / 2;
+        add_trees(all_users, half, &linear_halves[usize::from(half)], tree_count, stop)
+    };
     let [first, second] = &parallel::map(threads, vec![0, 1], fit_half)[..] else {
         return Err(TrainError::Internal("the ranker was not fitted on two halves".into()));
     };
     let mut fitted = [first.clone()?, second.clone()?];
     let mut losses = loss_by_user(&users, &fitted);
-    let trees = if has_examples_of_both_kinds(all_users) {
-        [false, true]
-            .map(|kind| if keep_trees_if_useful(&users, &mut fitted, &mut losses, &[kind]) { trees } else { 0 })
-    } else {
-        [if keep_trees_if_useful(&users, &mut fitted, &mut losses, &[false, true]) { trees } else { 0 }; 2]
-    };
+    let kinds: &[&[bool]] =
+        if has_examples_of_both_kinds(all_users) { &[&[false], &[true]] } else { &[&[false, true]] };
+    for kinds in kinds {
+        keep_trees_if_useful(&users, &mut fitted, &mut losses, kinds);
+    }
     let fitted_ndcg = ndcg_by_user(&users, &fitted);
 
     // The fitted ranker must be significantly better than the best fixed one. Within shown lists NDCG is too noisy for
@@ -133,7 +136,7 @@ fn select_ranker(
     };
     let use_fitted = users.len() >= MIN_REPLAYED_USERS && is_better;
     let (ranker, cross_fitted) = if use_fitted {
-        (fit_without_half(all_users, None, &fitted[0], trees, stop)?, fitted)
+        (combine_halves(all_users, &linear_halves, &fitted), fitted)
     } else {
         (baseline[0].clone(), baseline)
     };
@@ -148,14 +151,12 @@ fn select_ranker(
 }
 
 /// Removes the trees of the rankers for some `kinds` of requests, unless they lower the loss by more than one standard
-/// error. NDCG is too noisy to show their small gain. Returns true if they are kept. `losses` holds the
-/// [`loss_by_user`] of the rankers, before and afterwards.
-fn keep_trees_if_useful(
-    users: &[&ReplayedUser],
-    rankers: &mut [VisitRankers; 2],
-    losses: &mut [f64],
-    kinds: &[bool],
-) -> bool {
+/// error. NDCG is too noisy to show their small gain. `losses` holds the [`loss_by_user`] of the rankers, before
+/// and afterwards.
+fn keep_trees_if_useful(users: &[&ReplayedUser], rankers: &mut [VisitRankers; 2], losses: &mut [f64], kinds: &[bool]) {
+    if rankers.iter().all(|half| kinds.iter().all(|is_visit_start| half.get(*is_visit_start).trees.is_empty())) {
+        return;
+    }
     let mut without_trees = rankers.clone();
     for half in &mut without_trees {
         for is_visit_start in kinds {
@@ -169,7 +170,6 @@ fn keep_trees_if_useful(
         *rankers = without_trees;
         losses.copy_from_slice(&losses_without_trees);
     }
-    is_useful
 }
 
 /// Returns true if most examples are shown lists, and too few others tell how to rank the whole catalog.
@@ -204,32 +204,79 @@ fn has_examples_of_both_kinds(users: &[ReplayedUser]) -> bool {
     })
 }
 
-/// Fits rankers on all users except those in `excluded_half`. The search for the linear weights begins at those of
-/// `start`. `trees` holds the number of trees within a visit and at its start.
-pub(super) fn fit_without_half(
+/// Returns the examples of all users except those in `excluded_half`, within visits and at their starts. The second is
+/// `None` if one ranker serves both.
+fn examples_by_kind(
     users: &[ReplayedUser],
     excluded_half: Option<u8>,
-    start: &VisitRankers,
-    trees: [u16; 2],
-    stop: &AtomicBool,
-) -> Result<VisitRankers, TrainError> {
+) -> (Vec<&RankingExample>, Option<Vec<&RankingExample>>) {
+    let examples = users.iter().filter(|user| Some(user.half) != excluded_half).flat_map(ReplayedUser::all_examples);
+    if !has_examples_of_both_kinds(users) {
+        return (examples.collect(), None);
+    }
+    let (at_start, within_visit) = examples.partition(|example| example.query.is_visit_start);
+    (within_visit, Some(at_start))
+}
+
+/// Fits linear weights on all users except those in `excluded_half`. The search begins at those of `start`.
+fn fit_linear(users: &[ReplayedUser], excluded_half: Option<u8>, start: &VisitRankers) -> VisitRankers {
     let fixed = [BuiltInFeature::TrendSurge as usize];
     let prior = WeightPrior { weights: default_weights(), ridge_penalty: RIDGE_PENALTY, fixed: &fixed };
-    let are_separate = has_examples_of_both_kinds(users);
-    let fit = |is_visit_start: bool| {
-        let included = users.iter().filter(|user| Some(user.half) != excluded_half);
-        let mut examples: Vec<&RankingExample> = included.flat_map(ReplayedUser::all_examples).collect();
-        examples.retain(|example| !are_separate || example.query.is_visit_start == is_visit_start);
-        let linear = start.get(is_visit_start).linear.fit_with_prior(&prior, &examples);
-        fit_boosted_trees(linear, &examples, trees[usize::from(is_visit_start)], stop)
-    };
-    let mut within_visit = fit(false)?;
-    let mut visit_start = if are_separate { fit(true)? } else { within_visit.clone() };
+    let (within_visit, at_start) = examples_by_kind(users, excluded_half);
+    let within_visit = start.within_visit.linear.fit_with_prior(&prior, &within_visit);
+    let visit_start =
+        at_start.map_or(within_visit, |examples| start.visit_start.linear.fit_with_prior(&prior, &examples));
+    VisitRankers { within_visit: within_visit.into(), visit_start: visit_start.into() }
+}
+
+/// Returns linear weights for each half of the users, fitted on the other half. The first search begins at `start`,
+/// and the second at the result of the first, which is far nearer. The result is the same within the precision of a
+/// fit, so the second half learns nothing from itself.
+pub(super) fn fit_linear_halves(users: &[ReplayedUser], start: &VisitRankers) -> [VisitRankers; 2] {
+    let first = fit_linear(users, Some(0), start);
+    let second = fit_linear(users, Some(1), &first);
+    [first, second]
+}
+
+/// Returns the rankers as they are served without trees.
+pub(super) fn as_served(users: &[ReplayedUser], mut rankers: VisitRankers) -> VisitRankers {
     if has_mostly_shown_lists(users) {
-        mix_with_default_weights(&mut within_visit.linear);
-        mix_with_default_weights(&mut visit_start.linear);
+        mix_with_default_weights(&mut rankers.within_visit.linear);
+        mix_with_default_weights(&mut rankers.visit_start.linear);
     }
-    Ok(VisitRankers { within_visit, visit_start })
+    rankers
+}
+
+/// Returns the ranker to publish: linear weights that are fitted on all users, and the mean of the trees of both
+/// `halves` (Breiman, *Bagging predictors*, 1996). Growing trees on all users would cost as much again.
+fn combine_halves(
+    users: &[ReplayedUser],
+    linear_halves: &[VisitRankers; 2],
+    halves: &[VisitRankers; 2],
+) -> VisitRankers {
+    let mut combined = as_served(users, fit_linear(users, None, &linear_halves[0]));
+    for is_visit_start in [false, true] {
+        let trees = halves.iter().flat_map(|half| &half.get(is_visit_start).trees);
+        combined.get_mut(is_visit_start).trees = trees.map(|tree| tree.scaled(0.5)).collect();
+    }
+    combined
+}
+
+/// Adds `trees` trees to each of the `linear` rankers that were fitted without `excluded_half`.
+fn add_trees(
+    users: &[ReplayedUser],
+    excluded_half: u8,
+    linear: &VisitRankers,
+    trees: u16,
+    stop: &AtomicBool,
+) -> Result<VisitRankers, TrainError> {
+    let (within_visit, at_start) = examples_by_kind(users, Some(excluded_half));
+    let within_visit = fit_boosted_trees(linear.within_visit.linear, &within_visit, trees, stop)?;
+    let visit_start = match at_start {
+        Some(examples) => fit_boosted_trees(linear.visit_start.linear, &examples, trees, stop)?,
+        None => within_visit.clone(),
+    };
+    Ok(as_served(users, VisitRankers { within_visit, visit_start }))
 }
 
 /// Returns the best ranker with fixed weights, once for each half of the users.
@@ -269,9 +316,9 @@ fn ndcg_by_ranker(user: &ReplayedUser, rankers: &[VisitRankers], counts_lists: b
     let lists = if counts_lists { user.logged.as_slice() } else { &[] };
     let mut sums = vec![0.0_f64; rankers.len()];
     for example in user.examples.iter().chain(lists.iter().map(|list| &list.example)) {
-        let candidates = example.candidates.unpack();
-        for (sum, ranker) in sums.iter_mut().zip(rankers) {
-            *sum += example.mean_weight() * example.ndcg(&ranker.scores(example.query, &candidates));
+        let rankers = rankers.iter().map(|ranker| ranker.get(example.query.is_visit_start));
+        for (sum, scores) in sums.iter_mut().zip(example.relative_scores(rankers)) {
+            *sum += example.mean_weight() * example.ndcg(&scores);
         }
     }
     let example_count = f64::from(user.replay_point_count) + lists.len() as f64;
@@ -283,8 +330,9 @@ pub(super) fn loss_by_user(users: &[&ReplayedUser], rankers: &[VisitRankers; 2])
     let mut losses = Vec::with_capacity(users.len());
     for user in users {
         let ranker = &rankers[usize::from(user.half % 2)];
-        let loss =
-            |example: &RankingExample| example.loss(&ranker.scores(example.query, &example.candidates.unpack())).0;
+        let loss = |example: &RankingExample| {
+            example.loss(&example.relative_scores([ranker.get(example.query.is_visit_start)])[0]).0
+        };
         losses.push(user.all_examples().map(loss).sum());
     }
     losses

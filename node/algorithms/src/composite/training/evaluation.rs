@@ -1,7 +1,7 @@
 //! Ranks with a composite model for the offline evaluation: by its scoring plan, without a request context.
 
 use super::owner_index::ReplayQuery;
-use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
+use super::owners::{ItemIds, KnownItems, RemoteOwners, ScoredCandidates};
 use super::timeline::{TimelineView, into_batches};
 use crate::channels::EventTypeTable;
 use crate::composite::ModelParameters;
@@ -16,7 +16,7 @@ use docent_serving::algorithm::UserFeedback;
 use docent_train::TrainError;
 use docent_train::algorithm::EvaluationRanker;
 use docent_train::worker::{EvaluationInput, TrainingSession};
-use std::collections::BTreeSet;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Ranks by asking the item owners for candidates and their features.
@@ -40,7 +40,7 @@ impl CompositeRanker {
         evaluation: Arc<EvaluationInput>,
         users: Vec<usize>,
     ) -> Result<Vec<ReplayQuery>, TrainError> {
-        let mut ids = BTreeSet::new();
+        let mut ids = ItemIds::default();
         for row in &users {
             let user = TimelineView::new(&evaluation.users.side, *row);
             ids.extend(user.timeline.trained.iter().map(|like| user.item_id(like.item).clone()));
@@ -74,7 +74,7 @@ impl CompositeRanker {
                 let mut candidates = ScoredCandidates::available(&candidates);
                 if ranker.is_for_live_comparison {
                     // That comparison skips untrained items in both lists.
-                    candidates = candidates.filtered(|_, is_trained| is_trained);
+                    candidates = Cow::Owned(candidates.filtered(|_, is_trained| is_trained));
                 }
                 let half = cross_fit_fold(evaluation.users.side.user_hashes[row]);
                 let evidence = ranker.model.query_evidence(&query.query);

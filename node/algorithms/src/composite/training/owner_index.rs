@@ -21,6 +21,7 @@ use docent_placement::hash::fingerprint;
 use docent_scoring::ItemEvidence;
 use docent_serving::algorithm::ShardItems;
 use docent_serving::slot_set::SlotSet;
+use docent_train::blob::rows_as_bytes;
 use docent_train::message::AlgorithmMessage;
 use docent_train::shuffle::ItemSide;
 use docent_train::worker::ItemNumbering;
@@ -219,7 +220,7 @@ impl OwnerIndex {
                 let features = parallel::map(threads, queries, |(query, numbers)| {
                     OwnerSearch::new(&segments, &query).features(&numbers)
                 });
-                Ok(wire::encode(&features))
+                Ok(encode_features(&features))
             }
             OwnerCall::Score(queries) => {
                 let scores = parallel::map(threads, queries, |(query, numbers)| {
@@ -239,7 +240,7 @@ impl OwnerIndex {
                     let lists = search.propose(&query.excluded, limit, false)?;
                     Ok(search.features(&candidate_numbers(&lists)))
                 });
-                Ok(wire::encode(&retrieved.into_iter().collect::<Result<Vec<_>, TrainError>>()?))
+                Ok(encode_features(&retrieved.into_iter().collect::<Result<Vec<_>, TrainError>>()?))
             }
         }
     }
@@ -317,10 +318,14 @@ impl<'a> OwnerSearch<'a> {
                 }
             }
             let described = search.describe(&numbers);
-            features.extend(described.features);
+            if features.is_empty() {
+                features = described.features;
+            } else {
+                features.extend(described.features);
+            }
             evidence.extend(described.evidence);
         }
-        let features = wire::pack_floats(features.as_flattened());
+        let features = rows_as_bytes(Arc::new(features.into_flattened()));
         OwnedFeatures { numbers: owned_numbers, fingerprints, evidence, features }
     }
 
@@ -351,6 +356,12 @@ pub(super) fn candidate_numbers(lists: &ChannelLists) -> Vec<u32> {
         add_candidates(&mut numbers, channel_lists);
     }
     numbers
+}
+
+/// Encodes a response of several megabytes, which a growing buffer would copy again and again.
+fn encode_features(features: &[OwnedFeatures]) -> Vec<u8> {
+    let feature_bytes: usize = features.iter().map(|owned| owned.features.len()).sum();
+    wire::encode_with_capacity(&features, feature_bytes + feature_bytes / 4)
 }
 
 fn unavailable(error: TrainError) -> Error {

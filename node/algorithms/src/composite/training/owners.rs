@@ -10,19 +10,23 @@ use docent_model::ranker::FeatureVector;
 use docent_scoring::ItemEvidence;
 use docent_scoring::terms::freshness::age_days;
 use docent_train::worker::TrainingSession;
-use docent_train::{TrainError, wire};
+use docent_train::{TrainError, packed, wire};
+use foldhash::fast::RandomState;
 use serde::de::DeserializeOwned;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// Queries, each with the ascending numbers of its candidates.
 type QueryCandidates = Vec<(Arc<CompositeQuery>, Vec<u32>)>;
 
 /// The items that some users refer to, by id.
-pub(super) type KnownItems = HashMap<Arc<str>, FoundItem>;
+pub(super) type KnownItems = HashMap<Arc<str>, FoundItem, RandomState>;
+/// The ids of the items to look up.
+pub(super) type ItemIds = HashSet<Arc<str>, RandomState>;
 
 /// A query's candidates in ascending order of item number, with their features.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct ScoredCandidates {
     pub(super) numbers: Vec<u32>,
     pub(super) features: Vec<FeatureVector>,
@@ -31,6 +35,15 @@ pub(super) struct ScoredCandidates {
 }
 
 impl ScoredCandidates {
+    fn with_capacity(count: usize) -> ScoredCandidates {
+        ScoredCandidates {
+            numbers: Vec::with_capacity(count),
+            features: Vec::with_capacity(count),
+            evidence: Vec::with_capacity(count),
+            fingerprints: Vec::with_capacity(count),
+        }
+    }
+
     fn push(&mut self, number: u32, features: FeatureVector, evidence: ItemEvidence, fingerprint: u64) {
         self.numbers.push(number);
         self.features.push(features);
@@ -40,7 +53,7 @@ impl ScoredCandidates {
 
     /// Returns the candidates for which `is_kept` holds, given their features and whether they have training likes.
     pub(super) fn filtered(&self, is_kept: impl Fn(&FeatureVector, bool) -> bool) -> ScoredCandidates {
-        let mut kept = ScoredCandidates::default();
+        let mut kept = ScoredCandidates::with_capacity(self.numbers.len());
         for (index, (features, evidence)) in self.features.iter().zip(&self.evidence).enumerate() {
             if is_kept(features, evidence.positives > 0) {
                 kept.push(self.numbers[index], *features, *evidence, self.fingerprints[index]);
@@ -50,8 +63,11 @@ impl ScoredCandidates {
     }
 
     /// Returns the candidates without the untrained items that were not available at the time of the query.
-    pub(super) fn available(&self) -> ScoredCandidates {
-        self.filtered(|features, is_trained| is_trained || age_days(features) >= 0.0)
+    pub(super) fn available(&self) -> Cow<'_, ScoredCandidates> {
+        if self.evidence.iter().all(|evidence| evidence.positives > 0) {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(self.filtered(|features, is_trained| is_trained || age_days(features) >= 0.0))
     }
 
     /// Returns the index of the item with this number, or `None` if it is not a candidate.
@@ -71,9 +87,8 @@ impl RemoteOwners<'_> {
         let decode = move || {
             let mut decoded = Vec::with_capacity(responses.len());
             for (node, bytes) in responses {
-                decoded.push(
-                    decode_exact(&bytes).map_err(|error| TrainError::Malformed { node, reason: error.to_string() })?,
-                );
+                let entries = packed::with_shared_buffer(&bytes, decode_exact);
+                decoded.push(entries.map_err(|error| TrainError::Malformed { node, reason: error.to_string() })?);
             }
             Ok(decoded)
         };
@@ -81,13 +96,13 @@ impl RemoteOwners<'_> {
     }
 
     /// Returns those of the items that the model has.
-    pub(super) async fn look_up(self, ids: BTreeSet<Arc<str>>) -> Result<KnownItems, TrainError> {
-        let found: Vec<Vec<FoundItem>> = self.call(OwnerCall::LookUp(ids.into_iter().collect())).await?;
+    pub(super) async fn look_up(self, ids: impl IntoIterator<Item = Arc<str>>) -> Result<KnownItems, TrainError> {
+        let found: Vec<Vec<FoundItem>> = self.call(OwnerCall::LookUp(Vec::from_iter(ids))).await?;
         Ok(found.into_iter().flatten().map(|item| (item.id.clone(), item)).collect())
     }
 
     /// Like [`Self::look_up`], but also returns the items that serving knows only from their metadata.
-    pub(super) async fn look_up_in_catalog(self, ids: BTreeSet<Arc<str>>) -> Result<KnownItems, TrainError> {
+    pub(super) async fn look_up_in_catalog(self, ids: ItemIds) -> Result<KnownItems, TrainError> {
         let mut known = self.look_up(ids.clone()).await?;
         let missing: Vec<Arc<str>> = ids.into_iter().filter(|id| !known.contains_key(id)).collect();
         if !missing.is_empty() {
@@ -201,16 +216,19 @@ impl RemoteOwners<'_> {
 
 /// Merges the owners' features for one query.
 fn merge_features(by_owner: &[OwnedFeatures]) -> ScoredCandidates {
-    let values: Vec<Vec<f32>> = by_owner.iter().map(|owned| wire::unpack_floats(&owned.features)).collect();
     let mut numbered = Vec::new();
-    for (owned, values) in by_owner.iter().zip(&values) {
+    for owned in by_owner {
         let details = owned.evidence.iter().zip(&owned.fingerprints);
-        numbered.extend(owned.numbers.iter().zip(values.as_chunks().0).zip(details));
+        numbered.extend(
+            owned.numbers.iter().zip(owned.features.as_chunks::<{ size_of::<FeatureVector>() }>().0).zip(details),
+        );
     }
     numbered.sort_by_key(|((number, _), _)| **number);
-    let mut merged = ScoredCandidates::default();
-    for ((number, features), (evidence, fingerprint)) in numbered {
-        merged.push(*number, *features, *evidence, *fingerprint);
+    let mut merged = ScoredCandidates::with_capacity(numbered.len());
+    for ((number, bytes), (evidence, fingerprint)) in numbered {
+        let mut features = [0.0; _];
+        wire::read_floats(bytes, &mut features);
+        merged.push(*number, features, *evidence, *fingerprint);
     }
     merged
 }

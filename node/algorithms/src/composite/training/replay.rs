@@ -16,7 +16,7 @@ mod held_out_ratings;
 
 use super::example_export::IdentifiedExample;
 use super::owner_index::{ChannelLists, ReplayQuery};
-use super::owners::{KnownItems, RemoteOwners, ScoredCandidates};
+use super::owners::{ItemIds, KnownItems, RemoteOwners, ScoredCandidates};
 use super::replay_points::{ChosenPoint, PointKind, TargetLike, choose_points, cold_start_points, next_likes};
 use super::shown_lists::{ShownListSample, click_indexes, split_at_list};
 use super::timeline::{TimelineView, UserEvents, into_batches};
@@ -345,8 +345,8 @@ impl Replayer {
     }
 
     /// Returns the ids of all items that the users liked, disliked or were shown.
-    fn item_ids(&self, users: &[SelectedUser]) -> BTreeSet<Arc<str>> {
-        let mut ids = BTreeSet::new();
+    fn item_ids(&self, users: &[SelectedUser]) -> ItemIds {
+        let mut ids = ItemIds::default();
         for selected in users {
             let user = self.user(selected.row);
             ids.extend(user.timeline.all_positives().map(|like| user.item_id(like.item).clone()));
@@ -696,8 +696,8 @@ impl Replayer {
         let example = point.ground_truth.to_example(&point.query.query, &candidates);
         if !example.hits.is_empty() {
             request.example = example;
-            request.evidence = candidates.evidence;
-            request.fingerprints = candidates.fingerprints;
+            request.evidence.clone_from(&candidates.evidence);
+            request.fingerprints.clone_from(&candidates.fingerprints);
         }
         if is_sampled {
             user.samples.push(ReplayedRequest { weight: 1.0, ..request.clone() });

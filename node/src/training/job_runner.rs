@@ -360,7 +360,6 @@ impl JobRunner {
         let mut model = to_trained_model(self.node, input.snapshot_positions.clone(), &result, global_hash)?;
         if let Some(comparison) = &comparison {
             let algorithm = &training.plan.settings.algorithm.name;
-            model.metrics.extend(result.choices.to_metrics());
             return comparison.judge_trained(algorithm, &model).await.map(JobUpdate::Compared);
         }
         let mut choices = result.choices;

@@ -3,9 +3,10 @@
 use super::memory::estimate_composite_memory;
 use super::parameters::ModelParameters;
 use super::serving_model::CompositeModel;
-use super::training::{CompositeWorker, EarlierChannelParts, run_job};
+use super::training::{CompositeWorker, EarlierChannelParts, TrainedChannelParts, run_job};
 use crate::channels::graph::GraphAlgorithm;
 use crate::channels::sequence::{SequenceBudget, SequenceChannel};
+use crate::channels::transitions::TransitionsChannel;
 use crate::channels::vectors::{ContinuedVectorOptions, VectorChannel, VectorModelChoice};
 use crate::channels::{Channel, ChannelTrainer, Continuation};
 use crate::ranker::features::ExtraFeature;
@@ -274,6 +275,10 @@ impl TrainableAlgorithm for CompositePreset {
             Some(continuation) => {
                 let earlier = EarlierChannelParts::new(session.clone(), *self, self.channel_for_run(run).name())?;
                 trainer.continued_worker_trainer(session.clone(), continuation, Arc::new(earlier))?
+            }
+            None if self.is_sequence_run(run) => {
+                let transitions = TrainedChannelParts::new(session.clone(), TransitionsChannel.name())?;
+                SequenceChannel::worker_trainer_from(session.clone(), Arc::new(transitions))?
             }
             None => trainer.worker_trainer(session.clone())?,
         };

@@ -18,6 +18,7 @@ use docent_train::{
 use docent_types::quality::sequence::{SequenceStatus, TRAINED_EVENTS};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 #[tokio::test]
 async fn the_next_item_is_learned_from_the_order_of_events() {
@@ -151,6 +152,31 @@ async fn a_hybrid_keeps_a_sequence_model_that_gains_also_after_a_worker_died_and
     let similarity = |item: &str| dot(&rows["item-240"], &rows[item]);
     assert!(similarity("item-0") > similarity("item-8") + 0.1, "{}", similarity("item-0"));
     assert!(dot(&rows["item-6"], &refitted_rows["item-6"]) > 0.9);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_run_from_smoothed_rows_gains_and_gives_the_same_bytes_on_any_nodes() {
+    // The budget allows fewer than four epochs on these events.
+    let data = TestDataset::walks(5_000, 12, 100);
+    let plan = |assignment| {
+        let mut plan = with_settings(sequence_hybrid_plan(assignment), "sequence_budget=1 epochs=1");
+        let evaluation = plan.settings.evaluation.as_mut().unwrap();
+        evaluation.retrain = false;
+        evaluation.users_max = 64;
+        plan
+    };
+    let alone = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
+    assert_eq!(status(&alone), SequenceStatus::Kept, "{:?}", alone.metrics);
+
+    let smoothing_requests = Arc::new(AtomicUsize::new(0));
+    let counter = smoothing_requests.clone();
+    let count_smoothing = move |_, request: &TrainRequest| {
+        counter.fetch_add(usize::from(matches!(phase(request), Some(GradientRequest::SmoothRows { .. }))), Relaxed);
+        false
+    };
+    let three = TrainingFixture::new(3, &data, Box::new(count_smoothing));
+    assert_eq!(hashes(&three.run(plan(random_assignment(3, 0))).await.unwrap()), hashes(&alone));
+    assert!(smoothing_requests.load(Relaxed) > 3);
 }
 
 #[tokio::test]

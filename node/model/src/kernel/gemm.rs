@@ -139,13 +139,11 @@ pub(super) fn interleave_rows<S: InstructionSet, const R: usize, const C: usize>
 /// [`multiply_transposed`] take as their left operand.
 pub(crate) fn to_blocked_layout(width: usize, rows: &[f32]) -> Vec<f32> {
     let lines = rows.as_chunks::<LANES>().0;
-    let mut out = Vec::with_capacity(rows.len());
+    let mut out = Vec::with_capacity(lines.len());
     for block in 0..width / LANES {
-        for line in lines.iter().skip(block).step_by(width / LANES) {
-            out.extend_from_slice(line);
-        }
+        out.extend(lines.chunks_exact(width / LANES).map(|row| row[block]));
     }
-    out
+    out.into_flattened()
 }
 
 /// Adds exp-scores to each row's 16 partial sums, which [`super::horizontal_sum`] later reduces to one.

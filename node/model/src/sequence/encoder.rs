@@ -237,13 +237,18 @@ impl SequenceEncoder {
     /// Replaces the `gradients` of a pass's outputs with those of its item rows. Returns the gradient of the dense
     /// weights, in the layout of [`Self::initial_weights`].
     pub(crate) fn backward(&self, kernel: TrainingKernel, pass: &EncoderPass, gradients: &mut [f32]) -> Vec<f64> {
-        let feed_forward_gradient = self.feed_forward.backward(kernel, &pass.feed_forward, gradients);
+        let [first_gradient, second_gradient] = self.feed_forward.backward(kernel, &pass.feed_forward, gradients);
         let gate_gradients = self.backpropagate_through_time(pass, gradients);
         self.gates.backpropagate(kernel, &gate_gradients, gradients);
         multiply(gradients, &pass.dropout_factors);
 
         let gate_gradient = self.gates.weight_gradient(kernel, &pass.input.rows, &gate_gradients);
-        [gate_gradient, feed_forward_gradient].concat().into_iter().map(f64::from).collect()
+        let layers = [&gate_gradient, &first_gradient, &second_gradient];
+        let mut gradient = Vec::with_capacity(layers.iter().map(|layer| layer.len()).sum());
+        for layer in layers {
+            gradient.extend(layer.iter().map(|value| f64::from(*value)));
+        }
+        gradient
     }
 
     /// Replaces the `gradients` of the pooled vectors with those of the inputs for constant gates. Returns the

@@ -83,19 +83,19 @@ impl FeedForward {
         FeedForwardActivations { inputs, hidden, outputs: UnitRows::new(kernel, self.dim, outputs) }
     }
 
-    /// Replaces the `gradients` of the outputs with those of the inputs. Returns the gradient of the weights.
+    /// Replaces the `gradients` of the outputs with those of the inputs. Returns the gradients of the two layers.
     pub(super) fn backward(
         &self,
         kernel: TrainingKernel,
         pass: &FeedForwardActivations,
         gradients: &mut [f32],
-    ) -> Vec<f32> {
+    ) -> [Vec<f32>; 2] {
         pass.outputs.backpropagate(kernel, self.dim, gradients);
         let second_gradient = self.second.weight_gradient(kernel, &pass.hidden, gradients);
         let hidden_gradients = self.backpropagate_layers(kernel, pass, gradients);
         let first_gradient = self.first.weight_gradient(kernel, &pass.inputs.values, &hidden_gradients);
         pass.inputs.backpropagate(kernel, self.dim, gradients);
-        [first_gradient, second_gradient].concat()
+        [first_gradient, second_gradient]
     }
 
     /// Linearizes the layer, which is exact while the same hidden units stay active. Replaces each row of `items` with

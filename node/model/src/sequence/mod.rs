@@ -26,6 +26,7 @@ pub mod adam;
 mod encoder;
 mod feed_forward;
 mod linear;
+pub mod smoothing;
 
 pub use encoder::{EncodedSequence, SequenceEncoder};
 pub(crate) use encoder::{EncoderInput, EncoderPass};

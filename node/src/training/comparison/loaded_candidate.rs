@@ -246,6 +246,7 @@ impl LoadedCandidate {
             exclude: &filter.excluded_ids,
             seen_fingerprints: filter.excluded_fingerprints,
             allowed_items: filter.allowed.as_ref(),
+            sufficient_score: None,
         };
         let mut list = Vec::new();
         for length in SEARCH_LENGTHS {

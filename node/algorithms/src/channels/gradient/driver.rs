@@ -17,6 +17,9 @@ use docent_train::{TrainError, VIRTUAL_WORKERS};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
+/// How often a short run averages its random rows with those of their neighbours.
+const SMOOTHING_ROUNDS: u8 = 4;
+
 /// The driver's state during a run.
 pub(super) struct GradientDriver {
     run: GradientRunSettings,
@@ -60,8 +63,11 @@ impl DriverTrainer for GradientDriver {
             job.exchange(&job.plan.assignment.nodes(), &request).await?;
         }
         let mut state = start.trainer_state::<GradientDriverState>()?;
-        let target_count =
-            if self.run.sequence.is_some() { self.prepare_windows(job, input).await? } else { input.counts.positives };
+        let target_count = if self.run.sequence.is_some() {
+            self.prepare_windows(job, input, start.step).await?
+        } else {
+            input.counts.positives
+        };
         self.broadcast_sampling_masses(job, input).await?;
         let steps = plan::steps_per_epoch(&self.run.settings, target_count);
         job.set_epoch_count(self.epochs());
@@ -122,9 +128,14 @@ impl GradientDriver {
         Self { run, frozen_weights, dense: None }
     }
 
-    /// Has the user workers cut their histories into windows, and fits the run to its budget if it has one. Returns the
-    /// number of events to predict.
-    async fn prepare_windows(&mut self, job: &mut JobContext<'_>, input: &ShuffledInput) -> Result<u64, TrainError> {
+    /// Has the user workers cut their histories into windows, and fits the run to its budget if it has one. That may
+    /// include smoothing the rows, unless the run resumes at a later step. Returns the number of events to predict.
+    async fn prepare_windows(
+        &mut self,
+        job: &mut JobContext<'_>,
+        input: &ShuffledInput,
+        first_step: u32,
+    ) -> Result<u64, TrainError> {
         let item_count = input.counts.items;
         let max_events = self.run.budget.map_or(u64::MAX, |budget| budget.max_events(item_count));
         let request = GradientRequest::PrepareWindows { max_events }.to_request(input.key);
@@ -143,6 +154,12 @@ impl GradientDriver {
         }
         let request = GradientRequest::SetSchedule { epochs: schedule.epochs, negatives: schedule.negatives };
         job.broadcast(&job.plan.assignment.item_nodes(), &request.to_request(input.key)).await?;
+        if schedule.smooths_rows && first_step == 0 {
+            for round in 0..=SMOOTHING_ROUNDS {
+                let request = GradientRequest::SmoothRows { round }.to_request(input.key);
+                job.exchange(&job.plan.assignment.item_nodes(), &request).await?;
+            }
+        }
         Ok(event_count)
     }
 

@@ -66,6 +66,8 @@ pub enum GradientRequest {
     },
     /// Tells an owner what the run's budget allows, before [`Self::PrepareSampler`]. The response is `Done`.
     SetSchedule { epochs: u16, negatives: u32 },
+    /// Averages an owner's rows with those of their neighbours, before the first step. The response is `Exchanged`.
+    SmoothRows { round: u8 },
 }
 
 impl AlgorithmMessage for GradientRequest {
@@ -97,6 +99,8 @@ pub enum GradientBlob {
     },
     /// Served by an owner: all of its current rows, in order, for the evaluation.
     TrainedRows,
+    /// Served by an owner: its selected items with their rows after a round of [`GradientRequest::SmoothRows`].
+    SmoothedRows { round: u8 },
 }
 
 impl AlgorithmMessage for GradientBlob {

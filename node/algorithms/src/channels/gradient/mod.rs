@@ -22,6 +22,7 @@ mod popularity_priors;
 mod pull;
 mod push;
 mod sequences;
+mod smoothing;
 mod versioned_rows;
 mod worker;
 
@@ -116,7 +117,16 @@ impl GradientRunSettings {
     }
 
     pub(super) fn worker_trainer(self, session: Arc<TrainingSession>) -> Arc<dyn WorkerTrainer> {
-        Arc::new(worker::GradientWorker::new(self, session, None))
+        Arc::new(worker::GradientWorker::new(self, session, None, None))
+    }
+
+    /// Creates one worker's side of a run that may smooth its rows over the edges in the parts of `neighbours`.
+    pub(super) fn smoothed_worker_trainer(
+        self,
+        session: Arc<TrainingSession>,
+        neighbours: Arc<dyn EarlierParts>,
+    ) -> Arc<dyn WorkerTrainer> {
+        Arc::new(worker::GradientWorker::new(self, session, None, Some(neighbours)))
     }
 
     pub(super) fn continued_worker_trainer(
@@ -124,7 +134,7 @@ impl GradientRunSettings {
         session: Arc<TrainingSession>,
         earlier: Arc<dyn EarlierParts>,
     ) -> Arc<dyn WorkerTrainer> {
-        Arc::new(worker::GradientWorker::new(self, session, Some(earlier)))
+        Arc::new(worker::GradientWorker::new(self, session, Some(earlier), None))
     }
 
     pub(super) fn estimate_memory(&self, share: &WorkerShare) -> MemoryEstimate {

@@ -44,7 +44,7 @@ use docent_train::worker::{
 use docent_train::{TrainError, TrainResponse, wire};
 use futures::future::try_join_all;
 use parking_lot::{Mutex, RwLock};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -58,6 +58,8 @@ pub(super) struct GradientWorker {
     pub(super) run: GradientRunSettings,
     /// The item rows from which the run continues, or `None` if it starts from random rows.
     earlier: Option<Arc<dyn EarlierParts>>,
+    /// The parts with the edges over which the rows are smoothed.
+    pub(super) neighbours: Option<Arc<dyn EarlierParts>>,
     pub(super) state: Mutex<GradientWorkerState>,
 }
 
@@ -77,6 +79,8 @@ pub(super) struct GradientWorkerState {
     scratch: Arc<ScratchBuffers>,
     /// On an owner: its rows.
     pub(super) table: Option<Arc<RwLock<VersionedRows>>>,
+    /// On an owner, until the first step: the [`GradientBlob::SmoothedRows`] of the last two rounds.
+    pub(super) smoothed_rows: BTreeMap<u8, Bytes>,
     /// On an owner: the settings with the epochs and negatives that a budget has chosen.
     scheduled_settings: Option<SoftmaxHyperparameters>,
     /// On an owner: its negative sampler.
@@ -249,6 +253,7 @@ impl WorkerTrainer for GradientWorker {
             GradientRequest::ApplyGradients { position } => self.apply_gradients(position).await,
             GradientRequest::PrepareWindows { max_events } => self.prepare_windows(max_events).await,
             GradientRequest::SetSchedule { epochs, negatives } => self.set_schedule(epochs, negatives),
+            GradientRequest::SmoothRows { round } => self.smooth_rows(round).await,
             GradientRequest::SetDenseWeights { position, weights } => self.set_dense_weights(position, weights).await,
         }
     }
@@ -348,8 +353,9 @@ impl GradientWorker {
         run: GradientRunSettings,
         session: Arc<TrainingSession>,
         earlier: Option<Arc<dyn EarlierParts>>,
+        neighbours: Option<Arc<dyn EarlierParts>>,
     ) -> Self {
-        Self { session, run, earlier, state: Mutex::default() }
+        Self { session, run, earlier, neighbours, state: Mutex::default() }
     }
 
     fn set_schedule(&self, epochs: u16, negatives: u32) -> Result<TrainResponse, TrainError> {
@@ -522,6 +528,7 @@ impl GradientWorker {
             versioned.apply(kernel, dim, rate, &gradients, staleness)
         };
         self.session.compute(work).await??;
+        self.state.lock().smoothed_rows.clear();
         Ok(self.session.exchanged_response())
     }
 
@@ -583,6 +590,7 @@ impl GradientWorker {
             }
             GradientBlob::Rows { position, row_indexes } => self.rows_at(position, row_indexes),
             GradientBlob::TrainedRows => self.serve_trained(),
+            GradientBlob::SmoothedRows { round } => self.smoothed_rows(round).map(BlobContent::from),
         }
     }
 

@@ -58,6 +58,15 @@ fn budgeted_run_settings(
 }
 
 impl SequenceChannel {
+    /// Takes the place of [`ChannelTrainer::worker_trainer`] in a model that has counted `transitions`. Their edges give
+    /// the rows of a short run their start.
+    pub(crate) fn worker_trainer_from(
+        session: Arc<TrainingSession>,
+        transitions: Arc<dyn EarlierParts>,
+    ) -> Result<Arc<dyn WorkerTrainer>, TrainError> {
+        Ok(budgeted_run_settings(&session.request, None)?.smoothed_worker_trainer(session, transitions))
+    }
+
     /// Creates the driver's side of a run that continues the model with this global section. It takes the place of
     /// [`ChannelTrainer::continued_driver_trainer`], which has no access to the dense weights.
     pub(crate) fn driver_trainer_from(

@@ -48,5 +48,5 @@ mod worker;
 
 pub(super) use driver::run_job;
 pub use message::{CompositeBlob, CompositeRequest};
-pub(super) use retained::EarlierChannelParts;
+pub(super) use retained::{EarlierChannelParts, TrainedChannelParts};
 pub(super) use worker::CompositeWorker;

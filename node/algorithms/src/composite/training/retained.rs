@@ -91,6 +91,28 @@ impl PartSink for RetainingPartSink {
     }
 }
 
+/// The parts of a channel that an earlier run has trained for the same version. There are none if no run has.
+pub(in crate::composite) struct TrainedChannelParts {
+    session: Arc<TrainingSession>,
+    retained: Arc<RetainedParts>,
+    channel: &'static str,
+}
+
+impl TrainedChannelParts {
+    pub(in crate::composite) fn new(session: Arc<TrainingSession>, channel: &'static str) -> Result<Self, TrainError> {
+        Ok(Self { retained: session.shared_job_state()?, session, channel })
+    }
+}
+
+#[async_trait]
+impl EarlierParts for TrainedChannelParts {
+    async fn fetch(&self) -> Result<Vec<Bytes>, TrainError> {
+        let mut parts = self.retained.parts.lock().clone();
+        parts.retain(|(_, channel), _| *channel == self.channel);
+        self.session.compute(move || parts.values().map(RetainedBytes::load).collect()).await?
+    }
+}
+
 /// The parts from which the channel of one run continues.
 pub(in crate::composite) struct EarlierChannelParts {
     session: Arc<TrainingSession>,

@@ -5067,6 +5067,7 @@ export interface components {
     };
     /** @description A model version that a training job produced. */
     Model: {
+      choices?: components["schemas"]["ModelChoices"];
       /** @description Summary of the comparison with baselines and the live version. */
       comparison?: string | null;
       /**
@@ -5112,6 +5113,44 @@ export interface components {
        * @description Version number, which increases by one with each model.
        */
       version: number;
+    };
+    /** @description An item or a product that accompanies orders or visits regardless of their contents. */
+    ModelAncillaryItem: {
+      /** @description The item's id, or the product's value of the product attribute. */
+      id: string;
+      is_product: boolean;
+      /**
+       * Format: double
+       * @description The share of the sampled orders or visits that have it.
+       */
+      share: number;
+    };
+    /** @description What a version's job has decided from the data. */
+    ModelChoices: {
+      /** @description Postage, fees and the like, which lists leave out unless the schema's `ancillary_items` says otherwise. */
+      ancillary_items: components["schemas"]["ModelAncillaryItem"][];
+      /**
+       * Format: int64
+       * @description Number of categories, tags and words whose items are lowered after a purchase.
+       */
+      ended_search_kinds: number;
+      /** @description The event types at which its lists aim, among those that its job found recently. */
+      goal_event_types: string[];
+      /**
+       * Format: int32
+       * @description The short memory by which popular items are ranked. Null if they need none.
+       */
+      popularity_half_life_hours?: number | null;
+      /**
+       * Format: float
+       * @description The weight of the scoring term `ratings`. Null if too few dislikes were held out.
+       */
+      rating_weight?: number | null;
+      sequence_model?: components["schemas"]["SequenceStatus"] | null;
+      /** @description The fitted weights of similar items. Empty if they keep their defaults. */
+      similarity_weights: {
+        [key: string]: number;
+      };
     };
     /**
      * @description Some item vectors, or a piece of a ranker's file or of a text encoder.
@@ -6486,6 +6525,13 @@ export interface components {
       one_of?: number[] | null;
     };
     /**
+     * @description What became of a version's sequence model. A `dropped` one was trained, and did not improve the ranking.
+     *
+     *     Values: `disabled`, `kept`, `dropped`, `too_few_events`, `over_budget`.
+     * @enum {string}
+     */
+    SequenceStatus: "disabled" | "kept" | "dropped" | "too_few_events" | "over_budget";
+    /**
      * @description Names the upload that becomes the text encoder.
      * @example {
      *       "chunks": 44,
@@ -7647,6 +7693,8 @@ export type MergeUserResponse = components['schemas']['MergeUserResponse'];
 export type MetricDifference = components['schemas']['MetricDifference'];
 export type MetricForecast = components['schemas']['MetricForecast'];
 export type Model = components['schemas']['Model'];
+export type ModelAncillaryItem = components['schemas']['ModelAncillaryItem'];
+export type ModelChoices = components['schemas']['ModelChoices'];
 export type ModelChunk = components['schemas']['ModelChunk'];
 export type ModelHeadline = components['schemas']['ModelHeadline'];
 export type ModelImport = components['schemas']['ModelImport'];
@@ -7717,6 +7765,7 @@ export type Schedule = components['schemas']['Schedule'];
 export type SchemaChange = components['schemas']['SchemaChange'];
 export type SchemaEffect = components['schemas']['SchemaEffect'];
 export type SearchRangeSpec = components['schemas']['SearchRangeSpec'];
+export type SequenceStatus = components['schemas']['SequenceStatus'];
 export type SetEncoderRequest = components['schemas']['SetEncoderRequest'];
 export type SetScheduleRequest = components['schemas']['SetScheduleRequest'];
 export type Shard = components['schemas']['Shard'];

@@ -317,15 +317,24 @@ fn choose_holdout(
             return indexes;
         }
     }
+    let user_hash = hasher.hash(&[user_id, "holdout"]);
     indexes.sort_by_cached_key(|&index| {
         let Positive { item, last_ts_ms, .. } = positives[index];
         // A random split ignores the time, so that the hash alone decides.
         let time = if is_random { 0 } else { last_ts_ms };
-        Reverse((time, hasher.hash(&[user_id, &keys[item as usize].1])))
+        Reverse((time, mix_bits(user_hash ^ fingerprint(&keys[item as usize].1))))
     });
     indexes.truncate(count);
     indexes.sort_unstable();
     indexes
+}
+
+/// Makes each bit of the result depend on all bits of `value`, as the finalizer of SplitMix64 does.
+fn mix_bits(mut value: u64) -> u64 {
+    for (shift, factor) in [(30, 0xbf58_476d_1ce4_e5b9), (27, 0x94d0_49bb_1331_11eb)] {
+        value = (value ^ value >> shift).wrapping_mul(factor);
+    }
+    value ^ value >> 31
 }
 
 /// Returns the `limit` newest positives, or `None` if there are no more than that. Both input and output are sorted

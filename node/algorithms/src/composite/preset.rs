@@ -67,8 +67,7 @@ pub struct CompositePreset {
     /// Each shard retrieves its proportional share, so that the ranker sees the same distribution of candidates as in
     /// training.
     pub candidates_per_list: usize,
-    /// The same for a response from a large catalog, whose retrieval is approximate anyway. Training examples keep the
-    /// longer lists, because the fit tries weights that favour other candidates.
+    /// The same in a large catalog, whose retrieval is approximate anyway.
     pub candidates_per_pruned_list: usize,
     /// A lower bound on a shard's share.
     pub min_candidates_per_shard: usize,
@@ -150,7 +149,7 @@ impl CompositePreset {
     /// Returns the length of a list of candidates on a shard of `slot_count` slots, for a response of `limit` items. It
     /// is constant until the limit exceeds the length of the longest lists.
     pub(super) fn depth(&self, slot_count: usize, limit: usize, is_pruned: bool) -> usize {
-        let per_list = if is_pruned && limit > 0 { self.candidates_per_pruned_list } else { self.candidates_per_list };
+        let per_list = if is_pruned { self.candidates_per_pruned_list } else { self.candidates_per_list };
         let share = (per_list * slot_count).div_ceil(usize::from(SLOTS));
         // One standard deviation is added, because the best items are not spread evenly over the shards.
         let depth = (share + share.isqrt()).max(self.min_candidates_per_shard).min(per_list);

@@ -1,5 +1,6 @@
 //! Ranks with a composite model for the offline evaluation: by its scoring plan, without a request context.
 
+use super::kept_candidates::{CandidatesByUser, MAX_KEPT_LIST_LEN};
 use super::owner_index::ReplayQuery;
 use super::owners::{ItemIds, KnownItems, RemoteOwners, ScoredCandidates};
 use super::timeline::{TimelineView, into_batches};
@@ -12,6 +13,7 @@ use docent_model::blend::search::cross_fit_fold;
 use docent_model::blend::top_n;
 use docent_model::parallel;
 use docent_placement::hash::fingerprint;
+use docent_scoring::QueryEvidence;
 use docent_serving::algorithm::UserFeedback;
 use docent_train::TrainError;
 use docent_train::algorithm::EvaluationRanker;
@@ -28,6 +30,7 @@ pub(super) struct CompositeRanker {
     pub(super) event_types: EventTypeTable,
     /// The ancillary items, which no list has.
     pub(super) ancillary_items: Arc<KnownItems>,
+    pub(super) kept_candidates: Arc<CandidatesByUser>,
     /// If true, the model does without what the live version cannot be given: repeats, sessions and live counts.
     pub(super) is_for_live_comparison: bool,
 }
@@ -63,21 +66,19 @@ impl CompositeRanker {
         session: &TrainingSession,
         evaluation: Arc<EvaluationInput>,
         batch: Vec<usize>,
-        queries: Vec<ReplayQuery>,
-        candidates: Vec<ScoredCandidates>,
+        candidates: Vec<(QueryEvidence, ScoredCandidates)>,
         limit: usize,
     ) -> Result<Vec<Vec<u32>>, TrainError> {
         let ranker = self.clone();
         let work = move || {
-            let tasks = batch.into_iter().zip(queries).zip(candidates).collect();
-            parallel::map(evaluation.threads, tasks, |((row, query), candidates)| {
+            let tasks = batch.into_iter().zip(candidates).collect();
+            parallel::map(evaluation.threads, tasks, |(row, (evidence, candidates))| {
                 let mut candidates = ScoredCandidates::available(&candidates);
                 if ranker.is_for_live_comparison {
                     // That comparison skips untrained items in both lists.
                     candidates = Cow::Owned(candidates.filtered(|_, is_trained| is_trained));
                 }
                 let half = cross_fit_fold(evaluation.users.side.user_hashes[row]);
-                let evidence = ranker.model.query_evidence(&query.query);
                 let scorer = RequestScorer::new(&ranker.rankers[usize::from(half)], ListKind::Personal, evidence);
                 let scores = scorer.scores(&candidates.features, &candidates.evidence);
                 let top = top_n((0..).zip(scores).collect(), limit);
@@ -87,6 +88,22 @@ impl CompositeRanker {
             })
         };
         session.compute(work).await
+    }
+
+    /// Returns the candidates that the replay has retrieved, if they serve these lists of all `users`.
+    fn reuse_candidates(&self, users: &[usize], limit: usize) -> Option<Vec<(QueryEvidence, ScoredCandidates)>> {
+        if self.is_for_live_comparison || limit > MAX_KEPT_LIST_LEN {
+            return None;
+        }
+        users.iter().map(|row| Some(self.kept_candidates.get(row)?.unpack())).collect()
+    }
+
+    fn with_evidence(
+        &self,
+        queries: &[ReplayQuery],
+        candidates: Vec<ScoredCandidates>,
+    ) -> Vec<(QueryEvidence, ScoredCandidates)> {
+        queries.iter().map(|query| self.model.query_evidence(&query.query)).zip(candidates).collect()
     }
 
     fn build_query(&self, user: TimelineView<'_>, known: &KnownItems) -> Result<ReplayQuery, TrainError> {
@@ -130,9 +147,13 @@ impl EvaluationRanker for CompositeRanker {
         let owners = RemoteOwners(session);
         let mut lists = Vec::with_capacity(users.len());
         for batch in into_batches(users, |row| TimelineView::new(&evaluation.users.side, *row).liked_count()) {
-            let queries = self.build_queries(session, evaluation.clone(), batch.clone()).await?;
-            let candidates = owners.retrieve(queries.clone(), limit).await?;
-            lists.extend(self.top_candidates(session, evaluation.clone(), batch, queries, candidates, limit).await?);
+            let candidates = if let Some(kept) = self.reuse_candidates(&batch, limit) {
+                kept
+            } else {
+                let queries = self.build_queries(session, evaluation.clone(), batch.clone()).await?;
+                self.with_evidence(&queries, owners.retrieve(queries.clone(), limit).await?)
+            };
+            lists.extend(self.top_candidates(session, evaluation.clone(), batch, candidates, limit).await?);
         }
         Ok(lists)
     }
@@ -149,10 +170,8 @@ impl EvaluationRanker for CompositeRanker {
         for batch in into_batches(users, |row| TimelineView::new(&evaluation.users.side, *row).liked_count()) {
             let queries = self.build_queries(session, evaluation.clone(), batch.clone()).await?;
             let to_score = queries.iter().map(|query| query.query.clone()).zip(&mut items).collect();
-            let candidates = RemoteOwners(session).compute_features(to_score).await?;
-            lists.extend(
-                self.top_candidates(session, evaluation.clone(), batch, queries, candidates, usize::MAX).await?,
-            );
+            let candidates = self.with_evidence(&queries, RemoteOwners(session).compute_features(to_score).await?);
+            lists.extend(self.top_candidates(session, evaluation.clone(), batch, candidates, usize::MAX).await?);
         }
         Ok(lists)
     }

@@ -30,6 +30,7 @@ mod dated_examples;
 mod driver;
 mod evaluation;
 mod example_export;
+mod kept_candidates;
 mod like_log;
 mod list_sample;
 mod message;

@@ -15,6 +15,7 @@
 mod held_out_ratings;
 
 use super::example_export::IdentifiedExample;
+use super::kept_candidates::{CandidatesByUser, KeptCandidates};
 use super::owner_index::{ChannelLists, ReplayQuery};
 use super::owners::{ItemIds, KnownItems, RemoteOwners, ScoredCandidates};
 use super::replay_points::{ChosenPoint, PointKind, TargetLike, choose_points, cold_start_points, next_likes};
@@ -43,6 +44,8 @@ use std::sync::Arc;
 
 /// The number of users per virtual worker on which a blend is fitted, 6,144 in total.
 pub(super) const BLEND_USERS_PER_VIRTUAL_WORKER: u32 = 96;
+/// The same in a large catalog, where a search costs more. These are the users of the evaluation.
+pub(super) const PRUNED_BLEND_USERS_PER_VIRTUAL_WORKER: u32 = 64;
 /// The number of replay points that a user may have. It is the larger the fewer users there are.
 const POINTS_PER_USER: RangeInclusive<usize> = 3..=12;
 /// The number of users per batch for whom the vector channel's recall is measured, 128 to 256 in total.
@@ -77,6 +80,8 @@ pub(super) struct ReplayOutput {
     pub(super) users: Vec<ReplayedUser>,
     /// Their examples again, if the job keeps them. These name their users, so they stay on this worker.
     pub(super) to_export: Vec<IdentifiedExample>,
+    /// Their candidates, if the evaluation would make the same queries.
+    pub(super) kept: CandidatesByUser,
 }
 
 /// A user who is going to be replayed.
@@ -182,12 +187,18 @@ impl Replayer {
             let replayed = self.replay_batch(session, batch).await?;
             output.users.extend(replayed.users);
             output.to_export.extend(replayed.to_export);
+            output.kept.extend(replayed.kept);
         }
         Ok(output)
     }
 
     pub(super) fn keeps_examples(&self) -> bool {
         self.options.as_ref().is_some_and(|options| options.keep_examples == Some(true))
+    }
+
+    /// Returns true for a blend, unless its queries have dislikes.
+    fn makes_queries_of_evaluation(&self) -> bool {
+        self.options.is_none() && self.model.ratings.is_none()
     }
 
     fn split_key(&self, row: usize, time_ms: i64) -> SplitKey {
@@ -327,19 +338,24 @@ impl Replayer {
         let work = move || {
             let point_count = points.len();
             let mut to_export = Vec::new();
+            let mut kept = CandidatesByUser::new();
             for (index, (point, mut candidates)) in points.into_iter().zip(candidates).enumerate() {
                 let is_sampled = index * SAMPLED_POINTS_PER_BATCH % point_count < SAMPLED_POINTS_PER_BATCH;
                 if is_sampled {
                     replayer.add_dated_example(&mut replayed[point.user], &point, &candidates);
                 }
                 replayer.add_request(&mut replayed[point.user], &point, &candidates, is_sampled);
+                if replayer.makes_queries_of_evaluation() {
+                    let query = replayer.model.query_evidence(&point.query.query);
+                    kept.insert(rows[point.user], KeptCandidates::new(query, &candidates));
+                }
                 candidates.remove_freshness(point.shown.is_some());
                 if replayer.keeps_examples() {
                     to_export.extend(replayer.identify_example(rows[point.user], &point, &candidates));
                 }
                 replayer.add_example(&mut replayed[point.user], point, &candidates);
             }
-            ReplayOutput { users: replayed, to_export }
+            ReplayOutput { users: replayed, to_export, kept }
         };
         session.compute(work).await
     }

@@ -17,11 +17,12 @@ mod unliked_items;
 use super::catalog_sample::TrainingAttributeTypes;
 use super::evaluation::CompositeRanker;
 use super::example_export::{self, ExampleExport};
+use super::kept_candidates::CandidatesByUser;
 use super::like_log::{self, ByVirtualWorker, LikeLog, LikeLogs};
 use super::message::{CompositeBlob, CompositeRequest, StatisticsReport, chief_worker};
 use super::owner_index::{OwnerCall, OwnerIndex, OwnerIndexInput};
 use super::owners::RemoteOwners;
-use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, ReplayOutput, Replayer};
+use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, PRUNED_BLEND_USERS_PER_VIRTUAL_WORKER, ReplayOutput, Replayer};
 use super::retained::{AssembledPart, RetainedParts, RetainingPartSink};
 use super::retained_bytes::RetainedBytes;
 use super::shown_lists::ShownListSample;
@@ -81,6 +82,8 @@ struct PhaseResults {
     model: Option<Arc<ModelParameters>>,
     index: Option<Arc<OwnerIndex>>,
     cross_fitted_rankers: Option<[ModelRanker; 2]>,
+    /// The replay's candidates, until the evaluation takes them.
+    kept_candidates: CandidatesByUser,
     /// The pages of examples of each virtual worker, if the job keeps them.
     example_pages: BTreeMap<u16, Vec<RetainedBytes>>,
 }
@@ -496,7 +499,9 @@ impl CompositeWorker {
     /// Replays a sample of this worker's users against the owners.
     async fn replay(&self, numbering: &ItemNumbering) -> Result<(), TrainError> {
         let model = self.results.lock().model.clone().ok_or_else(too_early)?;
-        let users_max = BLEND_USERS_PER_VIRTUAL_WORKER * u32::from(VIRTUAL_WORKERS);
+        let is_pruned = model.search_limits.is_pruned;
+        let user_count = if is_pruned { PRUNED_BLEND_USERS_PER_VIRTUAL_WORKER } else { BLEND_USERS_PER_VIRTUAL_WORKER };
+        let users_max = user_count * u32::from(VIRTUAL_WORKERS);
         let shown_lists = self.results.lock().shown_lists.clone();
         let replayer = Arc::new(Replayer {
             preset: self.preset,
@@ -511,8 +516,9 @@ impl CompositeWorker {
             options: self.options.clone(),
         });
         for (virtual_worker, rows) in &replayer.evaluation.users.side.virtual_workers {
-            let ReplayOutput { users, to_export } =
+            let ReplayOutput { users, to_export, kept } =
                 replayer.replay_virtual_worker(&self.session, *virtual_worker, rows.clone()).await?;
+            self.results.lock().kept_candidates.extend(kept);
             if replayer.keeps_examples() {
                 let pages = example_export::store_pages(&self.session, to_export).await?;
                 self.results.lock().example_pages.insert(*virtual_worker, pages);
@@ -730,10 +736,18 @@ impl WorkerTrainer for CompositeWorker {
     async fn build_ranker(&self, _: &ItemNumbering) -> Result<Arc<dyn EvaluationRanker>, TrainError> {
         let event_types = self.pull_event_types().await?;
         let ancillary_items = Arc::new(RemoteOwners(&self.session).look_up(self.pull_ancillary_items().await?).await?);
-        let results = self.results.lock();
+        let mut results = self.results.lock();
+        let kept_candidates = Arc::new(std::mem::take(&mut results.kept_candidates));
         let model = results.model.clone().ok_or_else(too_early)?;
         let rankers = results.cross_fitted_rankers.clone().ok_or_else(too_early)?;
-        Ok(Arc::new(CompositeRanker { model, rankers, event_types, ancillary_items, is_for_live_comparison: false }))
+        Ok(Arc::new(CompositeRanker {
+            model,
+            rankers,
+            event_types,
+            ancillary_items,
+            kept_candidates,
+            is_for_live_comparison: false,
+        }))
     }
 
     async fn publish(&self, mut writer: PartWriter) -> Result<PublishedOutput, TrainError> {

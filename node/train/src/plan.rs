@@ -153,7 +153,7 @@ pub struct JobSettings {
     pub item_selection: ItemSelection,
     /// The maximum number of positives per user, at least 1. Longer histories are truncated to their newest items.
     pub history_max: u32,
-    /// Seeds the model, the holdout split and the sample of evaluated users.
+    /// Seeds the model and the holdout split.
     pub seed: u64,
     /// `None` skips the evaluation and trains on all data directly.
     pub evaluation: Option<EvaluationSettings>,

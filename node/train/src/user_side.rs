@@ -13,6 +13,9 @@ use std::{cmp::Reverse, collections::BTreeMap, iter::repeat, ops::Range, sync::A
 
 /// The number of [`UserSide::sampled_user_ids`] per virtual worker.
 const MAX_SAMPLED_USER_IDS: usize = 1_024;
+/// The seed of [`UserSide::user_hashes`]. It is the same for every job, so that any two are validated on the same users.
+/// On a small site, another sample changes the ranker more than most settings do.
+const USER_SAMPLE_SEED: u64 = 42;
 
 /// An item's slot and id. Every worker orders items by this key.
 pub type ItemKey = (u16, Arc<str>);
@@ -37,7 +40,7 @@ pub struct UserSide {
     pub held_out_since_live: AdjacencyMatrix,
     pub timelines: Arc<UserTimelines>,
     truncated: TruncationCounts,
-    /// A seeded hash of each user's id, used to sample the users to evaluate.
+    /// A hash of each user's id, used to sample the users to evaluate.
     pub user_hashes: Vec<u64>,
     /// By row, the ids of some users with held-out positives, with which the evaluation reads what they were shown.
     pub(crate) sampled_user_ids: BTreeMap<usize, Arc<str>>,
@@ -153,6 +156,7 @@ impl SplitUsers {
         options: SplitOptions<'_>,
     ) -> Result<Self, TrainError> {
         let hasher = SeededHasher::new(options.seed);
+        let user_sampler = SeededHasher::new(USER_SAMPLE_SEED);
         let entry_count = users.iter().map(|user| user.positives.len()).sum();
         let mut split = Self {
             train: AdjacencyMatrix::with_capacity(users.len(), entry_count),
@@ -160,7 +164,7 @@ impl SplitUsers {
             held_out_repeats: AdjacencyMatrix::new(),
             held_out_since_live: AdjacencyMatrix::new(),
             timelines: PackedTimelines::default(),
-            user_hashes: users.iter().map(|user| hasher.hash(&[&user.id])).collect(),
+            user_hashes: users.iter().map(|user| user_sampler.hash(&[&user.id])).collect(),
             sampled_user_ids: Vec::new(),
             truncated: TruncationCounts::default(),
         };
@@ -750,6 +754,12 @@ mod tests {
         let seeds: std::collections::BTreeSet<_> =
             (0..20).map(|seed| held_out(&[1; 5], HoldoutStrategy::Random(0.4), seed)).collect();
         assert!(seeds.len() > 3, "{seeds:?}");
+    }
+
+    #[test]
+    fn jobs_with_different_seeds_sample_the_same_users() {
+        let [first, second] = [1, 2].map(|seed| side(&[5, 9, 7, 1], HoldoutStrategy::LastOne, seed).user_hashes);
+        assert_eq!(first, second);
     }
 
     #[test]

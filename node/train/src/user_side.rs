@@ -114,6 +114,8 @@ pub(crate) struct SplitOptions<'a> {
 struct ItemLookup<'a> {
     /// All referenced items, sorted.
     keys: &'a [ItemKey],
+    /// The fingerprint of each key's id.
+    fingerprints: &'a [u64],
     /// The index in `keys` for each of the interner's numbers.
     indexes: &'a [u32],
 }
@@ -193,9 +195,11 @@ impl SplitUsers {
                 (Some(HoldoutStrategy::SinceParent), _) => {
                     split_by_index(user, positives, &new_likes.choose(positives, || hasher.hash(&[&user.id, ""])))
                 }
-                (strategy, _) => {
-                    split_by_index(user, positives, &choose_holdout(&user.id, positives, items.keys, strategy, &hasher))
-                }
+                (strategy, _) => split_by_index(
+                    user,
+                    positives,
+                    &choose_holdout(&user.id, positives, items.fingerprints, strategy, &hasher),
+                ),
             };
             split.push_rows(&timeline, live_position, options.live_trained_until_ms);
             if options.needs_event_order {
@@ -294,7 +298,7 @@ fn training_positives<'a>(positives: &'a [Positive], held_out: &'a [usize]) -> i
 fn choose_holdout(
     user_id: &str,
     positives: &[Positive],
-    keys: &[ItemKey],
+    fingerprints: &[u64],
     strategy: Option<HoldoutStrategy>,
     hasher: &SeededHasher,
 ) -> Vec<usize> {
@@ -326,7 +330,7 @@ fn choose_holdout(
         let Positive { item, last_ts_ms, .. } = positives[index];
         // A random split ignores the time, so that the hash alone decides.
         let time = if is_random { 0 } else { last_ts_ms };
-        Reverse((time, mix_bits(user_hash ^ fingerprint(&keys[item as usize].1))))
+        Reverse((time, mix_bits(user_hash ^ fingerprints[item as usize])))
     });
     indexes.truncate(count);
     indexes.sort_unstable();
@@ -421,12 +425,13 @@ pub(crate) fn build_user_side(
         tasks.extend(batch_users.into_iter().zip(repeat(indexes.as_slice())));
     }
     tasks.sort_unstable_by_key(|(VirtualWorkerUsers(virtual_worker, _), _)| *virtual_worker);
+    let fingerprints = Vec::from_iter(referenced_items.iter().map(|(_, id)| fingerprint(id)));
     let splits = parallel::map(
         threads,
         tasks,
         |(VirtualWorkerUsers(virtual_worker, mut users), indexes): (VirtualWorkerUsers, &[u32])| {
-            let split =
-                SplitUsers::new(virtual_worker, &mut users, &ItemLookup { keys: &referenced_items, indexes }, options)?;
+            let items = ItemLookup { keys: &referenced_items, fingerprints: &fingerprints, indexes };
+            let split = SplitUsers::new(virtual_worker, &mut users, &items, options)?;
             Ok::<_, TrainError>((virtual_worker, should_cache.then_some(users), split))
         },
     );

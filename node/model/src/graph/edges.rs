@@ -44,8 +44,15 @@ type BlockEntry = (u32, u32, f32);
 pub fn encode_blocks(edges: &[NumberedEdge], target_ranges: &[Range<usize>]) -> Vec<Vec<u8>> {
     let mut entries = vec![Vec::<BlockEntry>::new(); target_ranges.len()];
     let mut previous_sources = vec![0; target_ranges.len()];
+    let mut block = 0;
     for edge in edges {
-        let block = target_ranges.partition_point(|range| range.end <= edge.target as usize);
+        // A source's targets ascend, so that the block is nearly always the previous edge's or one of the next.
+        if (edge.target as usize) < target_ranges[block].start {
+            block = 0;
+        }
+        while target_ranges[block].end <= edge.target as usize {
+            block += 1;
+        }
         let target_index = edge.target - target_ranges[block].start as u32;
         entries[block].push((edge.source - previous_sources[block], target_index, edge.weight));
         previous_sources[block] = edge.source;

@@ -5,11 +5,13 @@
 //! the same types describe a change of counts, and a sum depends neither on the order nor on the sharding.
 //! An id that many people share counts once for each order.
 
+mod role_uses;
 mod segment;
 mod shared_id;
 mod stores;
 mod user_signals;
 
+pub use role_uses::RoleUses;
 pub use segment::{decode_segments, encode_segment};
 pub use stores::{StoreCounts, StoreGoals, StoreHash};
 pub use user_signals::UserSignals;

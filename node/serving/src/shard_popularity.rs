@@ -20,6 +20,8 @@ use docent_feedback::popularity_counts::BucketLayout;
 use docent_proto::internal::shard::PopularityCountsChunk;
 use docent_proto::internal::statistics::ShardStatistics;
 use docent_shard::StateView;
+use docent_types::goal::EventTypeRoles;
+use docent_types::schema::Schema;
 use docent_types::{Result, SlotRange, UserId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -70,6 +72,8 @@ pub struct ShardPopularity {
 struct LatestCounts {
     /// What the counts were computed from; `None` before the first count.
     input: Option<CountInput>,
+    /// The roles of which `input` has the hash.
+    roles: EventTypeRoles,
     counts: Arc<EncodedCounts>,
     baseline: Option<CountBaseline>,
     /// The number of users with events.
@@ -356,6 +360,19 @@ impl ShardPopularity {
         true
     }
 
+    /// Takes `roles`, whose hash `input` has, for those of the latest counts if they would have given the same.
+    pub fn adopt_equivalent_roles(&self, input: CountInput, roles: &EventTypeRoles, schema: &Schema) {
+        let latest = &mut *self.latest.lock();
+        if let Some(counted) = &mut latest.input
+            && counted.roles_hash != input.roles_hash
+            && counted.schema_hash == input.schema_hash
+            && latest.counts.role_uses.are_equivalent(&latest.roles, roles, schema)
+        {
+            counted.roles_hash = input.roles_hash;
+            latest.roles.clone_from(roles);
+        }
+    }
+
     /// Records a request that saw `input` at the monotonic time `polled_at`, and returns why the shard should be counted
     /// again, if it should.
     ///
@@ -412,7 +429,7 @@ impl ShardPopularity {
         let Some(baseline) = baseline else {
             let (counts, user_count) = rules.count_all(&*current.view, slots)?;
             metrics::counter!("docent_popularity_counts_total").increment(1);
-            self.set_counts(input, counts, user_count, current);
+            self.set_counts(input, rules.roles, counts, user_count, current);
             return Ok(CountMethod::FullScan);
         };
         let mut counts = EncodedCounts::clone(&previous_counts);
@@ -429,13 +446,21 @@ impl ShardPopularity {
             user_count = user_count.saturating_add_signed(user_count_change);
             metrics::counter!("docent_popularity_updates_total").increment(1);
         }
-        self.set_counts(input, counts, user_count, current);
+        self.set_counts(input, rules.roles, counts, user_count, current);
         Ok(CountMethod::Update)
     }
 
-    fn set_counts(&self, input: CountInput, counts: EncodedCounts, user_count: u64, baseline: CountBaseline) {
+    fn set_counts(
+        &self,
+        input: CountInput,
+        roles: &EventTypeRoles,
+        counts: EncodedCounts,
+        user_count: u64,
+        baseline: CountBaseline,
+    ) {
         let mut latest = self.latest.lock();
         latest.input = Some(input);
+        latest.roles.clone_from(roles);
         latest.counts = Arc::new(counts);
         latest.user_count = user_count;
         latest.counted_at = baseline.taken_at;

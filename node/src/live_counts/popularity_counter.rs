@@ -99,6 +99,7 @@ impl PopularityCounter {
         };
         let has_budget = *budget_used_until < self.clock.monotonic() + CPU_BURST_ALLOWANCE;
         let popularity = users.services.get::<ShardPopularity>();
+        popularity.adopt_equivalent_roles(input, &roles, &schema);
         if let Some(reason) = popularity.reason_to_count(input, polled_at, has_budget) {
             let acquire = async { self.permits.clone().acquire_owned().await.map_err(|_| node_stopping_error()) };
             let permit = deadline.run_with_timeout("waiting for earlier popularity counts", acquire).await?;

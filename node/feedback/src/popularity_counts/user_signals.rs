@@ -26,6 +26,7 @@ pub struct UserSignals {
     pub items: Vec<(u32, UserItemSignal)>,
     exposure_events: Vec<ExposureEvent>,
     goals: Vec<GoalEvent>,
+    pub(super) has_browser_events: bool,
 }
 
 impl UserSignals {
@@ -51,7 +52,8 @@ impl UserSignals {
         let removed = removed_events(activity, &events, &items, &refunds, schema);
         refunds.void_events.extend(removed);
 
-        let mut signals = UserSignals::default();
+        let has_browser_events = events.iter().any(|event| event.is_from_browser);
+        let mut signals = UserSignals { has_browser_events, ..UserSignals::default() };
         let mut popularity_events = Vec::with_capacity(events.len());
         for (index, (event, item)) in events.into_iter().zip(items).enumerate() {
             let type_roles = &types[event.type_index];
@@ -140,7 +142,7 @@ fn removed_events(
     removed
 }
 
-/// What the schema and the live version say about one event type.
+/// What the schema and the live version say about one event type. [`super::RoleUses`] must know each use of a role.
 struct TypeRoles {
     is_goal: bool,
     is_value_goal: bool,

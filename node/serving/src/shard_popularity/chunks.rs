@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use docent_feedback::popularity_counts::{
-    BucketLayout, ItemCounts, PopularityCounts, decode_segments, encode_segment, sum_by_item,
+    BucketLayout, ItemCounts, PopularityCounts, RoleUses, decode_segments, encode_segment, sum_by_item,
 };
 use docent_placement::SlotHasher;
 use docent_placement::initial::SLOTS_PER_VIRTUAL_WORKER;
@@ -26,6 +26,7 @@ pub(super) struct EncodedCounts {
     segments: BTreeMap<u16, Vec<Segment>>,
     /// The earliest time of the events and lists that were left out for being after [`BucketLayout::latest_event_ms`].
     pub(super) first_skipped_ms: Option<i64>,
+    pub(super) role_uses: RoleUses,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -165,7 +166,7 @@ mod tests {
         let segment = Segment { digest: 1, bytes: Bytes::from(vec![0_u8; TARGET_RESPONSE_BYTES / 2]) };
         let counts = EncodedCounts {
             segments: (0..3).map(|virtual_worker| (virtual_worker, vec![segment.clone()])).collect(),
-            first_skipped_ms: None,
+            ..EncodedCounts::default()
         };
         let first = counts.changed_chunks(&[(0, 0), (1, 0), (2, 0)]);
         assert_eq!((first.len(), may_be_truncated(&first)), (2, true));

@@ -6,7 +6,7 @@ use super::{CountBaseline, UncountedUserChanges};
 use crate::active_users::{ActiveUsers, PositionedView};
 use docent_feedback::activity::{UserActivity, scan_activities};
 use docent_feedback::exposure::{ExposureCounts, UserExposureCounts, window_start_ms};
-use docent_feedback::popularity_counts::{BucketLayout, ItemCounts, PopularityCounts, UserSignals};
+use docent_feedback::popularity_counts::{BucketLayout, ItemCounts, PopularityCounts, RoleUses, UserSignals};
 use docent_placement::SlotHasher;
 use docent_shard::users::enrollments::FULL_CONSENT;
 use docent_shard::{StateView, UserShard};
@@ -75,6 +75,7 @@ impl CountRules<'_> {
             counts.add_events(activity.items_of_events(0..=u64::MAX), 1, &mut numbering);
             encoded.record_skipped(activity.first_time_after(self.layout.latest_event_ms()));
             let signals = self.read_signals(activity, u64::MAX, &mut numbering);
+            encoded.role_uses.record_events(activity, &signals);
             for (number, signal) in &signals.items {
                 counts.of_item(*number).append_signal(*signal, self.layout);
             }
@@ -84,7 +85,8 @@ impl CountRules<'_> {
             }
             let has_lists = users_with_lists.contains(user_id);
             let lists = if has_lists { self.read_lists(view, user_id, &mut encoded)? } else { Vec::new() };
-            let exposure = self.count_exposure(view, user_id, signals, &lists, &mut numbering)?;
+            let exposure =
+                self.count_exposure(view, user_id, signals, &lists, &mut numbering, &mut encoded.role_uses)?;
             counts.replace_exposure(&UserExposureCounts::default(), &exposure);
             Ok(())
         })?;
@@ -126,6 +128,7 @@ impl CountRules<'_> {
 
             let old = self.read_signals(&old_activity, before.max_sequence, &mut numbering);
             let new = self.read_signals(&new_activity, after.max_sequence, &mut numbering);
+            encoded.role_uses.record_events(&new_activity, &new);
             encoded.record_skipped(new_activity.first_time_after(self.layout.latest_event_ms()));
             let had_events = old_activity.items_of_events(0..=before.max_sequence).next().is_some();
             let has_events = new_activity.items_of_events(0..=after.max_sequence).next().is_some();
@@ -138,11 +141,13 @@ impl CountRules<'_> {
             }
 
             let mut lists = self.read_lists(&*before.view, user_id, encoded)?;
-            let old_exposure = self.count_exposure(&*before.view, user_id, old, &lists, &mut numbering)?;
+            let old_exposure =
+                self.count_exposure(&*before.view, user_id, old, &lists, &mut numbering, &mut encoded.role_uses)?;
             if change.has_changed_lists || change.has_other_changes {
                 lists = self.read_lists(after.view, user_id, encoded)?;
             }
-            let new_exposure = self.count_exposure(after.view, user_id, new, &lists, &mut numbering)?;
+            let new_exposure =
+                self.count_exposure(after.view, user_id, new, &lists, &mut numbering, &mut encoded.role_uses)?;
             changes.replace_exposure(&old_exposure, &new_exposure);
         }
         let catalog = changes.sum(&numbering);
@@ -184,12 +189,14 @@ impl CountRules<'_> {
         signals: UserSignals,
         lists: &[StoredRecommendation],
         numbering: &mut ItemNumbering<'_>,
+        role_uses: &mut RoleUses,
     ) -> Result<UserExposureCounts> {
         if signals.has_exposure(lists, self.layout.day())
             && let Some(user) = UserShard::new(self.hasher).user_record(view, user_id)?
             && user.consent == FULL_CONSENT
             && user.merged_into().is_none()
         {
+            role_uses.record_exposure();
             return Ok(signals.into_exposure_counts(lists, self.layout.day(), &mut |id| numbering.number_item(id)));
         }
         Ok(UserExposureCounts::default())

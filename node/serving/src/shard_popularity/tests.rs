@@ -17,6 +17,7 @@ use docent_types::schema::Schema;
 use docent_types::schema::attribute::AttributeType;
 use docent_types::user::Consent;
 use docent_types::{EventId, ItemId, SLOTS};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 const ALL_SLOTS: SlotRange = SlotRange { first: 0, end: SLOTS };
 const HOUR_MS: i64 = 3_600_000;
@@ -42,6 +43,7 @@ struct TestShard {
     changes: Arc<ChangeTracker>,
     active_users: ActiveUsers,
     schema: Arc<Schema>,
+    roles: EventTypeRoles,
     /// The range scans of all counts, in any state.
     scan_count: Arc<Mutex<usize>>,
 }
@@ -58,6 +60,7 @@ impl TestShard {
             active_users: ActiveUsers::new(&CachePool::new(64 << 20), ALL_SLOTS, changes.clone()),
             changes,
             schema: Arc::default(),
+            roles: EventTypeRoles::default(),
             scan_count: Arc::default(),
         };
         shard.append((0..600).map(|id| event(id, user(id % 30), item(id % 23), "like", START_MS - id as i64 * 60_000)));
@@ -126,7 +129,7 @@ impl TestShard {
 
     fn input(&self) -> CountInput {
         CountInput {
-            roles_hash: 0,
+            roles_hash: BuildHasherDefault::<DefaultHasher>::new().hash_one(&self.roles),
             change_index: self.log_index,
             schema_hash: hash_counted_schema(&self.schema),
             products_generation: 0,
@@ -137,6 +140,7 @@ impl TestShard {
     /// Counts the shard, and checks the result against a full scan.
     fn count(&self) -> CountMethod {
         self.popularity.start_tracking_changes();
+        self.popularity.adopt_equivalent_roles(self.input(), &self.roles, &self.schema);
         let current = CountBaseline {
             view: Box::new(ScanCountingView { view: self.view.clone(), scan_count: self.scan_count.clone() }),
             applied_index: self.log_index,
@@ -144,7 +148,7 @@ impl TestShard {
             taken_at: Duration::ZERO,
         };
         let rules = CountRules {
-            roles: &Default::default(),
+            roles: &self.roles,
             hasher: Self::hasher(),
             schema: &self.schema,
             layout: self.input().layout,
@@ -234,6 +238,33 @@ fn a_change_of_the_schema_costs_a_full_scan_only_if_events_mean_something_else()
     schema.revision += 1;
     schema.types.get_mut("like").unwrap().counts_as_popular = false;
     assert_eq!(shard.count(), CountMethod::FullScan);
+}
+
+#[test]
+fn a_new_version_costs_a_full_scan_only_if_counted_events_get_another_role() {
+    let mut shard = TestShard::counted();
+    let roles =
+        |recent_likes: &[(&str, u64)]| EventTypeRoles::new(&Schema::default(), &recent_likes.iter().copied().collect());
+    shard.roles = roles(&[("like", 600)]);
+    shard.roles.has_reported_orders = true;
+    assert_eq!(shard.count(), CountMethod::Update, "no counted event reaches a goal or comes from a page");
+
+    shard.append([event(700, user(0), item(22), "view", START_MS)]);
+    assert_eq!(shard.count(), CountMethod::Update);
+    shard.roles = roles(&[("like", 600), ("view", 600)]);
+    assert_eq!(shard.count(), CountMethod::FullScan, "the view now makes a trend");
+
+    shard.serve(user(0));
+    assert_eq!(shard.count(), CountMethod::Update);
+    shard.roles = roles(&[("like", 600), ("view", 600), ("purchase", 600)]);
+    assert_eq!(shard.count(), CountMethod::FullScan, "a like after a click is no longer the goal");
+
+    let mut claim = event(701, user(99), item(0), "view", START_MS);
+    claim.origin.browser = Some(Default::default());
+    shard.append([claim]);
+    assert_eq!(shard.count(), CountMethod::Update);
+    shard.roles.has_reported_orders = true;
+    assert_eq!(shard.count(), CountMethod::FullScan, "a visitor of pages is now trusted less");
 }
 
 #[test]

@@ -571,7 +571,7 @@ const GUIDE_STEPS: &[(&str, &[&str], &[&str])] = &[
     ),
     ("row", &["1 ┆ mug", "list similar", r#""fallback":{"list":"popular","reason":"unknown_item"}"#], &["┆ kettle"]),
     ("basket", &["1 ┆ grinder", r#""items":[{"id":"grinder""#], &["┆ espresso"]),
-    ("rank", &["1 ┆ oolong", "3 ┆"], &["4 ┆"]),
+    ("rank", &["1 ┆ oolong", "│ 3 ┆"], &["│ 4 ┆"]),
     ("batch", &[r#"{"results":[{"answer":"#, r#"},{"answer":"#], &["error"]),
     ("pages", &["8 items, 8 different"], &[]),
     (

@@ -115,7 +115,12 @@ impl<'a> OwnerQuestion<'a> {
             let other = latest.filter(|copy| copy.user_id != claimant);
             other.map_or(Ownership::Stays, |copy| Ownership::Other(copy.user_id.clone()))
         } else if let Some(better) = self.find_better_owner(&copies) {
-            copies.retain(|copy| copy.user_id == claimant || copy.owner_kind < better.owner_kind);
+            // This claim may have given a copy back to a user whose own writer had moved it on, and has finished.
+            let joins_rivals = self.claim.is_written && better.owner_kind == self.owner_kind;
+            copies.retain(|copy| {
+                let is_rival = joins_rivals && copy.user_id != better.user_id;
+                copy.user_id == claimant || copy.owner_kind < better.owner_kind || is_rival
+            });
             Ownership::Other(better.user_id.clone())
         } else {
             copies.retain(|copy| copy.user_id != claimant);
@@ -137,7 +142,7 @@ impl<'a> OwnerQuestion<'a> {
             let is_better = copy.owner_kind > self.owner_kind || (copy.owner_kind == self.owner_kind && is_newer);
             is_better && copy.user_id != claim.owner
         });
-        better.max_by_key(|copy| (copy.owner_kind, self.has_first_line(copy)))
+        better.max_by_key(|copy| (copy.owner_kind, self.has_first_line(copy), changed_ms(copy), copy.user_id))
     }
 
     fn has_first_line(&self, copy: &OrderCopy<'_>) -> bool {
@@ -232,6 +237,10 @@ mod tests {
 
     /// Returns the owner, followed by the users who give up their copy.
     fn decide(incoming: &Event, stored: &[Event], erasure: Option<OrderErasure>) -> Vec<String> {
+        decide_claim(&OrderClaim::from_event(incoming, true).unwrap(), stored, erasure)
+    }
+
+    fn decide_claim(claim: &OrderClaim<'_>, stored: &[Event], erasure: Option<OrderErasure>) -> Vec<String> {
         let copies = stored.iter().map(|event| OrderCopy {
             user_id: &event.user_id,
             owner_kind: OwnerKind::from_plain_id(event.user_id.as_str()),
@@ -240,15 +249,15 @@ mod tests {
             ordered_s: event.timestamp_ms as u64 / 1_000,
         });
         let question = OwnerQuestion {
-            claim: &OrderClaim::from_event(incoming, true).unwrap(),
-            owner_kind: OwnerKind::from_plain_id(incoming.user_id.as_str()),
-            is_from_file: incoming.import.is_some(),
+            claim,
+            owner_kind: OwnerKind::from_plain_id(claim.owner.as_str()),
+            is_from_file: claim.import.is_some(),
             copies: copies.collect(),
             erasures: Vec::from_iter(erasure),
         };
         let (ownership, displaced) = question.decide();
         let owner = match ownership {
-            Ownership::Stays | Ownership::Moved => incoming.user_id.to_string(),
+            Ownership::Stays | Ownership::Moved => claim.owner.to_string(),
             Ownership::Other(owner) => owner.to_string(),
             Ownership::Erased(_) => "erased".to_owned(),
         };
@@ -297,6 +306,16 @@ mod tests {
         for incoming in &both {
             assert_eq!(decide(incoming, &both, None), ["ada", GUEST]);
         }
+    }
+
+    #[test]
+    fn the_last_of_three_concurrent_writers_joins_the_copies_of_the_other_two() {
+        let incoming = line("ben", "a", "");
+        let claim = OrderClaim::from_event(&incoming, true).unwrap().after_write(&incoming.user_id, true);
+        for users in [["cleo", "dan"], ["dan", "cleo"]] {
+            assert_eq!(decide_claim(&claim, &users.map(|user| line(user, "a", "")), None), ["dan", "cleo"]);
+        }
+        assert_eq!(decide_claim(&claim, &[line("cleo", "a", "2"), line("dan", "a", "1")], None), ["cleo", "dan"]);
     }
 
     #[test]

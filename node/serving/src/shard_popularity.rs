@@ -72,7 +72,7 @@ pub struct ShardPopularity {
 struct LatestCounts {
     /// What the counts were computed from; `None` before the first count.
     input: Option<CountInput>,
-    /// The roles of which `input` has the hash.
+    /// The roles of the event types under which the counts hold. `input` has their hash.
     roles: EventTypeRoles,
     counts: Arc<EncodedCounts>,
     baseline: Option<CountBaseline>,

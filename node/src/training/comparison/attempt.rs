@@ -1,7 +1,7 @@
 //! The driver's steps in one attempt of a comparison, which judges one candidate.
 
 use super::loaded_candidate::{LoadedCandidate, group_into_products};
-use super::snapshot_reads::{LikeCount, RequestHistory, TestUser};
+use super::snapshot_reads::{LikesInPeriod, RequestHistory, TestUser};
 use super::store::{CandidateResults, ComparisonStore, PartialComparison};
 use super::test_set::{TestSet, TestSetBuilder, stored_version};
 use super::worker_client::WorkerClient;
@@ -244,7 +244,7 @@ impl ComparisonAttempt<'_> {
         let mut loaded = self.run_blocking(build).await?;
 
         let count_likes = |virtual_worker| ComparisonAction::CountLikes { virtual_worker };
-        let counts: Vec<Vec<LikeCount>> = self.workers().call_virtual_workers(&count_likes).await?;
+        let counts: Vec<Vec<LikesInPeriod>> = self.workers().call_virtual_workers(&count_likes).await?;
         let cut_ms = test_set.split.cut_ms;
         let set_counts = move || {
             loaded.set_live_counts(counts.into_iter().flatten(), cut_ms);

@@ -1,7 +1,7 @@
 //! A candidate's model in the driver's memory. It makes lists with the code that serves a version, but no client can
 //! reach it, and its live counts are those of the cut.
 
-use super::snapshot_reads::{LikeCount, RequestHistory};
+use super::snapshot_reads::{LikesInPeriod, RequestHistory};
 use crate::training::products::TrainingProducts;
 use docent_feedback::Interaction;
 use docent_feedback::test_requests::{RequestSubject, TestRequest};
@@ -120,7 +120,7 @@ impl LoadedCandidate {
     }
 
     /// Sums the virtual workers' counts, for the popular items and, if the data has times, for the model.
-    pub(super) fn set_live_counts(&mut self, counts: impl Iterator<Item = LikeCount>, cut_ms: Option<i64>) {
+    pub(super) fn set_live_counts(&mut self, counts: impl Iterator<Item = LikesInPeriod>, cut_ms: Option<i64>) {
         let mut by_item: BTreeMap<u32, BTreeMap<i64, u64>> = BTreeMap::new();
         let mut totals: BTreeMap<i64, u64> = BTreeMap::new();
         for count in counts {

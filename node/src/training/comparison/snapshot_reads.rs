@@ -30,7 +30,7 @@ use std::sync::Arc;
 const MAX_HISTORY_EVENTS: usize = 1_000_000;
 /// A test user has at most this many held-out likes, and as many liked items before the split. Others are bots.
 const MAX_TEST_USER_LIKES: usize = 20_000;
-/// The number of its newest [`LikeCount`]s that a virtual worker returns, which keeps them within one message.
+/// The number of its newest [`LikesInPeriod`]s that a virtual worker returns, which keeps them within one message.
 const MAX_LIKE_COUNTS: usize = 1 << 19;
 
 /// When the likes of one virtual worker happened.
@@ -63,7 +63,7 @@ pub(super) struct RequestHistory {
 
 /// The number of users whose newest like of an item lies in one period.
 #[derive(Serialize, Deserialize)]
-pub(super) struct LikeCount {
+pub(super) struct LikesInPeriod {
     pub(super) period_start_ms: i64,
     pub(super) item_fingerprint: u64,
     pub(super) likes: u64,
@@ -176,7 +176,7 @@ impl SplitReader {
     }
 
     /// Returns the live counts as they were at the cut. Without a cut, they have a single period.
-    pub(super) fn count_likes(&self) -> Result<Vec<LikeCount>> {
+    pub(super) fn count_likes(&self) -> Result<Vec<LikesInPeriod>> {
         let cut_ms = self.rule.cut_ms;
         let is_counted = Vec::from_iter(self.schema.types.values().map(|declared| declared.counts_as_popular));
         let mut counts: BTreeMap<(i64, u32), u64> = BTreeMap::new();
@@ -191,7 +191,7 @@ impl SplitReader {
             }
         })?;
         let newest = counts.into_iter().rev().take(MAX_LIKE_COUNTS);
-        let counts = newest.map(|((period_start_ms, item), likes)| LikeCount {
+        let counts = newest.map(|((period_start_ms, item), likes)| LikesInPeriod {
             period_start_ms,
             item_fingerprint: items.fingerprints[item as usize],
             likes,

@@ -34,6 +34,7 @@ pub(super) struct PartialComparison {
     pub(super) results: Vec<Arc<CandidateResults>>,
 }
 
+/// The lists of a finished comparison, which clients can read until they expire.
 struct KeptLists {
     job_epoch: u64,
     /// A time of the monotonic clock.

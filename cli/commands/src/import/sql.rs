@@ -5,6 +5,7 @@
 //! keeps only a cache of it, of its sorts and of the indexes for its joins in memory.
 
 mod load;
+mod math;
 mod results;
 
 use super::inputs::InputLocation;
@@ -56,6 +57,9 @@ impl SqlEngine {
         let connection = Connection::open("")?;
         // Otherwise a misspelt column in double quotes would be a constant text.
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
+        // The database may be a stranger's.
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
+        math::register_functions(&connection)?;
         connection.execute_batch(&format!(
             "PRAGMA hard_heap_limit = {MAX_HEAP_BYTES}; PRAGMA cache_size = -{CACHE_KIB}; \
              PRAGMA trusted_schema = OFF; PRAGMA cell_size_check = ON"

@@ -57,6 +57,28 @@ fn numbers_compare_as_numbers_and_codes_keep_their_digits() {
 }
 
 #[test]
+fn mathematical_functions_follow_sqlites_documentation() {
+    let mut files = TestFiles::new(&[]);
+    for (expression, expected) in [
+        ("sqrt(49)", "7.0"),
+        ("sqrt(' 2.25')", "1.5"),
+        ("log(100)", "2.0"),
+        ("log(2, 64)", "6.0"),
+        ("round(ln(exp(3)), 9)", "3.0"),
+        ("power(2, -1)", "0.5"),
+        ("mod(-7.5, 2)", "-1.5"),
+        ("floor(-1.5)", "-2.0"),
+        ("ceiling(9007199254740993)", "9007199254740993"),
+        ("trunc('12')", "12"),
+        ("degrees(pi())", "180.0"),
+        ("coalesce(sqrt(-1), ln(0), log(1, 5), mod(1, 0), acos(2))", "NULL"),
+        ("coalesce(sqrt('many'), exp('inf'), floor(NULL), pow(NULL, 0), sin(x'31'))", "NULL"),
+    ] {
+        assert_eq!(files.csv(&format!("SELECT quote({expression}) AS value")), ["value", expected], "{expression}");
+    }
+}
+
+#[test]
 fn a_folder_is_one_table_and_nested_values_survive() {
     let mut files = TestFiles::new(&[
         ("parts/a.csv", "name,id\nLamp,1\n"),

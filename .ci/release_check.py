@@ -50,6 +50,7 @@ CHECKS = [
     Check("test-monitoring", lock="debug"),
     Check("test-oscar", lock="debug"),
     Check("test-upgrade", lock="debug"),
+    Check("test-install", lock="debug"),
     Check("test-arm", lock="debug", needs_datasets=True),
     # It is the last of its lock, because it builds patched sources into target/debug.
     Check("sabotage", lock="debug"),

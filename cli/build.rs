@@ -1,11 +1,12 @@
-//! Records what `docent --version` reports about the build: its commit, and whether it is unoptimized, as by
-//! `make demo`.
+//! Links the allocator's options, and records what `docent --version` reports about the build: its commit, and whether
+//! it is unoptimized, as by `make demo`.
 
 use std::path::Path;
 use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    link_allocator_options();
     println!("cargo::rustc-check-cfg=cfg(unoptimised)");
     if std::env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {
         println!("cargo::rustc-cfg=unoptimised");
@@ -17,6 +18,15 @@ fn main() {
     let commit = from_variable.or_else(checked_out_commit).unwrap_or_else(|| "unknown".to_owned());
     let abbreviated: String = commit.chars().take(12).collect();
     println!("cargo::rustc-env=DOCENT_BUILD_COMMIT={abbreviated}");
+}
+
+/// Links an object file and not an archive, in which the linker would not look for a symbol that jemalloc defines weakly.
+fn link_allocator_options() {
+    let source = "src/allocator_options.c";
+    println!("cargo::rerun-if-changed={source}");
+    for object in cc::Build::new().file(source).compile_intermediates() {
+        println!("cargo::rustc-link-arg-bins={}", object.display());
+    }
 }
 
 /// Returns the hash of the checkout's commit, and has cargo run this script again when that changes.

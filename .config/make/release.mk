@@ -1,6 +1,6 @@
 # Packages, images, other platforms, upgrades and the steps of a release.
 
-.PHONY: setup-dist image test-arm check-macos test-packages test-deploy test-upgrade release-check record-release
+.PHONY: setup-dist image test-arm check-macos test-packages test-deploy test-install test-upgrade release-check record-release
 
 setup-dist:
 	@.ci/setup dist $(CROSS_ARCH)
@@ -31,6 +31,10 @@ test-deploy: test-binary-kafka ## The image, the Compose file, and the chart on 
 	@.ci/setup test-deploy
 	sudo=$$([ "$$(id -u)" -eq 0 ] || echo sudo --preserve-env)
 	$$sudo env PATH="$$PATH" chaos-tests/deploy/run target/debug $(ARGS)
+
+test-install: ## Install HEAD with `cargo install --git`, and run the demo outside the checkout. ARGS for cargo
+	@.ci/setup build
+	.ci/test-install $(ARGS)
 
 test-upgrade: test-binary-kafka ## Upgrade this tree under load to HEAD with a raised format, go back, and finalize. From a release: PREV=REF or PREV_BINARY=PATH
 	@.ci/setup databases

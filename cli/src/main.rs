@@ -1,6 +1,6 @@
 //! The entry point of the `docent` binary.
 
-/// glibc's allocator needs more CPU time, and mimalloc keeps more free memory. The options are in `.cargo/config.toml`.
+/// glibc's allocator needs more CPU time, and mimalloc keeps more free memory. The options are in `allocator_options.c`.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

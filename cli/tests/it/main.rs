@@ -55,6 +55,14 @@ fn an_import_into_an_unreachable_cluster_fails_and_explains_how_to_resume() {
 }
 
 #[test]
+fn the_allocator_gets_its_options_from_the_program_and_not_from_the_checkout() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_docent"));
+    let report = stderr(&command.arg("--version").env("_RJEM_MALLOC_CONF", "confirm_conf:true").output().unwrap());
+    let source = report.lines().find(|line| line.contains("dirty_decay_ms:1000"));
+    assert!(source.is_some_and(|line| line.contains("global variable")), "{report}");
+}
+
+#[test]
 fn wrong_usage_is_exit_code_2() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("no-header.csv"), "1,2\n").unwrap();

@@ -1,8 +1,7 @@
 // Describes failed calls to the viewer.
 
-import { ApiError, ConnectionError, TimeoutError } from "@docent/client";
-import { toSentence } from "@/lib/format";
-import { nameControls } from "@/lib/hints";
+import { ApiError, ConnectionError, DocentError, TimeoutError } from "@docent/client";
+import { describeMistake } from "./fieldErrors";
 
 export interface ErrorDescription {
   title: string;
@@ -14,8 +13,25 @@ export function errorStatus(error: Error | undefined): number | undefined {
   return error instanceof ApiError ? error.status : undefined;
 }
 
+/** Returns true if a call was refused because of a limit on the key or the collection. */
+export function isLimitReached(error: Error | undefined): boolean {
+  const limits = ["rate_limit", "requests_per_second", "stored_bytes"];
+  return error instanceof ApiError && error.status === 429 && limits.includes(error.field ?? "");
+}
+
+/** Returns true if the same call may succeed later. */
+export function isPassing(error: Error | undefined): boolean {
+  const status = errorStatus(error) ?? 0;
+  return error instanceof ConnectionError || error instanceof TimeoutError || status === 429 || status >= 500;
+}
+
+/** Returns true if a change may have been applied although its call failed. */
+export function isOutcomeUnknown(error: Error): boolean {
+  return error instanceof DocentError && error.isOutcomeUnknown;
+}
+
 export function describeError(error: Error): ErrorDescription {
-  const detail = toSentence(nameControls(error.message));
+  const detail = describeMistake(error);
   if (error instanceof ConnectionError || error instanceof TimeoutError) {
     return { title: "The node does not answer", detail };
   }
@@ -32,7 +48,7 @@ export function describeError(error: Error): ErrorDescription {
     case 409:
       return { title: "This is not possible now", detail };
     case 429:
-      return { title: "The node is busy", detail };
+      return { title: isLimitReached(error) ? "A limit has been reached" : "The node is busy", detail };
     case 503:
     case 504:
       return { title: "The cluster could not answer", detail };

@@ -1,5 +1,6 @@
 // The viewer's credential. It stays in this tab's session storage, so closing the tab signs the viewer out.
 
+import { forgetKeptForms } from "@/lib/reload";
 import { readStored, writeStored } from "@/lib/storage";
 import { createStore } from "@/lib/store";
 import { hasSignedOutSinceSignIn, markSignIn, markSignOut } from "./signOutMark";
@@ -12,6 +13,7 @@ export interface Session {
 }
 
 export const session = createStore<Session>({ apiKey: readStored("sessionStorage", "apiKey") });
+session.subscribe(forgetKeptForms);
 
 /** Returns true if the viewer has signed in, with a key or with single sign-on. */
 export function hasCredential(): boolean {

@@ -1,6 +1,7 @@
 // Finds an item's picture among its attributes, and decides whether the browser may load it.
 
 import type { Item } from "@docent/client";
+import { reloadKeepingForms } from "@/lib/reload";
 import { PICTURE_ATTRIBUTES } from "@/row/attributes";
 
 /** The node adds the origins in this cookie to the page's content security policy, up to the same limit. */
@@ -21,7 +22,7 @@ export function allowOriginsAndReload(origins: string[]): void {
   const plainOrigins = origins.filter((origin) => !origin.includes(";"));
   const allowed = [...plainOrigins, ...readViewerOrigins()].slice(0, MAX_VIEWER_ORIGINS);
   document.cookie = `${ORIGINS_COOKIE}${allowed.join("|")}; SameSite=Lax`;
-  location.reload();
+  reloadKeepingForms();
 }
 
 /** Returns the URL of an item's picture, if it has one with the scheme HTTP or HTTPS. */

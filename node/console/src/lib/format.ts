@@ -25,6 +25,13 @@ export function formatAmount(amount: number): string {
   return amountFormat.format(amount);
 }
 
+/** Formats a catalog's price with at least two decimals, as in "13.50". Anything but a number stays as it is. */
+export function formatPrice(price: unknown): string {
+  const text = String(price);
+  const [, whole, fraction = ""] = /^(-?\d+)(?:\.(\d+))?$/.exec(text) ?? [];
+  return whole === undefined ? text : `${whole}.${fraction.padEnd(2, "0")}`;
+}
+
 /** Names a currency, or the amounts that state none. */
 export function formatCurrency(code: string | null | undefined): string {
   return code ?? "no currency";

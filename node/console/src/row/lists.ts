@@ -2,10 +2,10 @@
 
 import type { RecommendResponse, RecommendResult } from "@docent/client";
 import { post, type RowConnection } from "./api";
+import { toPageFields } from "./pageFields";
 
 /** The limits of one call. */
 const MAX_ROWS = 10;
-const MAX_CART_ITEMS = 200;
 const MAX_EXCLUDED_ITEMS = 1000;
 
 /** A row that waits for its list. */
@@ -70,11 +70,9 @@ function buildRequest(options: DOMStringMap, { shownIds, viewedId }: PageContext
   if (!options.key || !options.scenario) {
     throw new Error("a row needs data-key and data-scenario");
   }
-  const cart = parseCart(options.cart ?? "").slice(-MAX_CART_ITEMS);
   return {
     scenario: options.scenario,
-    item_id: options.item || undefined,
-    item_ids: cart.length > 0 ? cart : undefined,
+    ...toPageFields({ itemId: options.item, cart: parseCart(options.cart ?? "") }),
     store: options.store || undefined,
     explain: options.reasons !== undefined && options.reasons !== "false",
     pending_events: viewedId === undefined ? undefined : [{ item_id: viewedId, type: "view" }],

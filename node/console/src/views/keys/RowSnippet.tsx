@@ -4,6 +4,7 @@ import type { CreateKeyResponse } from "@docent/client";
 import { useState } from "react";
 import { useScenarios } from "@/api/choices";
 import { API_URL } from "@/api/client";
+import { findMissingInput, toTagOptions } from "@/lists/listQuery";
 import { REASON_ATTRIBUTE } from "@/row/attributes";
 import { Checkbox, CodeBlock, Notice, SelectField, TextField } from "@/ui";
 
@@ -21,14 +22,20 @@ export function RowSnippet({ created: { key, secret }, scenario: fixedScenario }
   const [heading, setHeading] = useState("You may also like");
   const [link, setLink] = useState("/products/{id}");
   const [item, setItem] = useState("");
+  const [cart, setCart] = useState("");
   const [currency, setCurrency] = useState("");
   const [hasConsent, setHasConsent] = useState(false);
-  const allScenarios = [...useScenarios().keys()];
+  const savedScenarios = useScenarios();
+  const allScenarios = [...savedScenarios.keys()];
   const scenarios = key.scenarios?.length ? key.scenarios : allScenarios;
   const scenario = fixedScenario ?? chosenScenario ?? scenarios[0] ?? "SCENARIO";
   const reasons = key.attributes?.includes(REASON_ATTRIBUTE) ? "true" : "";
   const consent = hasConsent ? "granted" : "";
-  const snippet = toScriptTag({ key: secret, scenario, heading, link, item, currency, reasons, consent });
+  const rules = savedScenarios.get(scenario) ?? {};
+  const page = { itemId: item.trim(), cart: cart.trim() === "" ? [] : [cart.trim()] };
+  const lacksProduct = findMissingInput(rules, page) === "product";
+  const rowOptions = toTagOptions(scenario, page);
+  const snippet = toScriptTag({ key: secret, ...rowOptions, heading, link, currency, reasons, consent });
   return (
     <div className="stack">
       <h3>Put a row on a page</h3>
@@ -54,6 +61,13 @@ export function RowSnippet({ created: { key, secret }, scenario: fixedScenario }
           value={item}
           onChange={setItem}
         />
+        <TextField
+          label="Products in the cart"
+          placeholder="None"
+          hint="Their ids with commas between them, or your template's placeholder for that."
+          value={cart}
+          onChange={setCart}
+        />
       </div>
       <Checkbox
         label="The page loads this tag only with the visitor's consent"
@@ -61,8 +75,17 @@ export function RowSnippet({ created: { key, secret }, scenario: fixedScenario }
         isChecked={hasConsent}
         onChange={setHasConsent}
       />
-      <p>Paste this where the row should appear:</p>
-      <CodeBlock text={snippet} label="the snippet" />
+      {lacksProduct ? (
+        <Notice tone="warning" title="This row needs the product of the page or the cart">
+          Enter one of them to get the snippet. Without it, visitors would see{" "}
+          {rules.fallback ? "only the fallback" : "no row"}.
+        </Notice>
+      ) : (
+        <>
+          <p>Paste this where the row should appear:</p>
+          <CodeBlock text={snippet} label="the snippet" />
+        </>
+      )}
       <p>Let your consent banner run this when a visitor decides:</p>
       <CodeBlock text={CONSENT_CODE} label="the code for consent" />
       <p className="muted">

@@ -1,33 +1,25 @@
 // Shows a list's request as a command that can be copied.
 
-import type { RecommendRequest } from "@docent/client";
+import { useScenarios } from "@/api/choices";
 import { client } from "@/api/client";
 import { NAMED_COLLECTION } from "@/api/collection";
 import { useCaller } from "@/api/queries";
+import type { ListQuery } from "@/lists/listQuery";
 import { CodeBlock, CopyButton, Dialog } from "@/ui";
-import { toCurlCommand } from "./listRequest";
+import { toApplicationRequest, toCurlCommand } from "./curlCommand";
 
-interface CurlDialogProps {
-  request: RecommendRequest;
-  version: number | undefined;
-  onClose(): void;
-}
-
-export function CurlDialog({ request, version, onClose }: CurlDialogProps) {
+export function CurlDialog({ query, onClose }: { query: ListQuery; onClose(): void }) {
   const needsKey = useCaller().data?.are_keys_required ?? true;
-  const command = toCurlCommand(request, {
-    baseUrl: client.nodes[0]!,
-    needsKey,
-    collection: NAMED_COLLECTION,
-    version,
-  });
+  const request = toApplicationRequest(query, useScenarios().get(query.request.scenario ?? ""));
+  const url = `${client.nodes[0]}/v1/${request ? "recommend" : "recommend:preview"}`;
+  const command = toCurlCommand(request ?? query, { url, needsKey, collection: NAMED_COLLECTION });
   return (
     <Dialog title="Copy as curl" isWide onClose={onClose}>
       <CodeBlock label="the command" text={command} />
       <p className="muted small">
-        {version === undefined
+        {request
           ? "This is the request that an application sends. Unlike the playground, it counts as shown and takes part in experiments."
-          : "Only a preview can name a model version, so this request is a preview too."}
+          : "Only a preview can name a model version or a scenario that is not saved, so this request is a preview too."}
         {needsKey && (
           <>
             {" "}

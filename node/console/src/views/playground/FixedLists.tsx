@@ -5,28 +5,36 @@ import { client } from "@/api/client";
 import { useIsAllowed } from "@/api/queries";
 import { usePolled } from "@/api/usePolled";
 import { useDebounced } from "@/lib/useDebounced";
+import { buildListQuery, findMissingInput } from "@/lists/listQuery";
 import { Card, ErrorState, Loaded } from "@/ui";
 import { MissingSubject, NoItems } from "./ListCard";
-import { buildRequest, LIST_KINDS, type ListSubject } from "./listRequest";
+import { LIST_LABELS, type ListSubject, toPageView } from "./listRequest";
 import { RankedItems } from "./RankedItems";
 import { ResponseNotices } from "./ResponseNotices";
 
 /** The rows from top to bottom. Those for items are left out until an item is chosen. */
-const ROW_KINDS = ["buy_again", "bought_together", "similar", "user", "popular"] as const;
+const ROW_KINDS = ["buy_again", "bought_together", "similar", "recommendations", "popular"] as const;
 
 interface PageRow {
   title: string;
   result: RecommendResponse | Error;
 }
 
-export function PageRows({ subject: typedSubject }: { subject: ListSubject }) {
+interface PageRowsProps {
+  subject: ListSubject;
+  itemCount: number | undefined;
+}
+
+export function PageRows({ subject: typedSubject, itemCount }: PageRowsProps) {
   const subject = useDebounced(typedSubject);
+  const n = useDebounced(itemCount);
   const explain = useIsAllowed("get_reasons");
-  const page = usePolled(["rows", subject, explain], (signal) => previewRows(subject, explain, signal), {
+  const hasUser = subject.userId.trim() !== "";
+  const page = usePolled(["rows", subject, n, explain], (signal) => previewRows(subject, { n, explain }, signal), {
     intervalMs: false,
-    isEnabled: subject.userId !== "",
+    isEnabled: hasUser,
   });
-  if (subject.userId === "") {
+  if (!hasUser) {
     return <MissingSubject />;
   }
   return (
@@ -43,17 +51,23 @@ export function PageRows({ subject: typedSubject }: { subject: ListSubject }) {
 }
 
 /** Previews each row without the items of those above it. The API's call for rows would take part in experiments. */
-async function previewRows(subject: ListSubject, explain: boolean, signal: AbortSignal): Promise<PageRow[]> {
+async function previewRows(
+  subject: ListSubject,
+  { n, explain }: Pick<RecommendRequest, "n" | "explain">,
+  signal: AbortSignal,
+): Promise<PageRow[]> {
+  const view = toPageView(subject, ["user", "item"]);
   const rows: PageRow[] = [];
   const shownIds: string[] = [];
-  for (const kind of ROW_KINDS) {
-    const row = buildRequest({ ...subject, kind, items: subject.items.slice(-1), window: "" }, {});
-    if (row === undefined) {
+  for (const list of ROW_KINDS) {
+    const rules = { list, n };
+    if (findMissingInput(rules, view) !== undefined) {
       continue;
     }
-    const request: RecommendRequest = { ...row, user_id: subject.userId, exclude_ids: shownIds, explain };
-    const result = await client.preview({ request }, { signal }).catch((error: Error) => error);
-    rows.push({ title: LIST_KINDS[kind].label, result });
+    const query = buildListQuery({ rules }, view);
+    const request = { ...query.request, exclude_ids: shownIds, explain };
+    const result = await client.preview({ ...query, request }, { signal }).catch((error: Error) => error);
+    rows.push({ title: LIST_LABELS[list === "recommendations" ? "user" : list], result });
     if (!(result instanceof Error)) {
       shownIds.push(...result.items.map(({ id }) => id));
     }
@@ -61,12 +75,13 @@ async function previewRows(subject: ListSubject, explain: boolean, signal: Abort
   return rows;
 }
 
-export function OnboardingList({ itemCount }: { itemCount: number }) {
-  const query = { n: itemCount, shown: false };
+export function OnboardingList({ itemCount }: { itemCount: number | undefined }) {
+  // Onboarding has no preview, but a list that is not shown counts in no results.
+  const query = { n: useDebounced(itemCount), shown: false };
   const list = usePolled(["onboarding", query], (signal) => client.onboarding(query, { signal }), {
     intervalMs: false,
   });
-  return <Loaded from={list}>{(result) => <FixedList title={LIST_KINDS.onboarding.label} result={result} />}</Loaded>;
+  return <Loaded from={list}>{(result) => <FixedList title={LIST_LABELS.onboarding} result={result} />}</Loaded>;
 }
 
 function FixedList({ title, result }: PageRow) {

@@ -7,6 +7,7 @@ import { useIsAllowed } from "@/api/queries";
 import type { PickedItem } from "@/catalog/ItemPicker";
 import { SourceItemLine } from "@/catalog/SourceItemLine";
 import { formatMillis, pluralize } from "@/lib/format";
+import { FallbackLine } from "@/lists/FallbackLine";
 import { Age, Button, EmptyState, ErrorState, IconButton, LoadingState } from "@/ui";
 import { CurlDialog } from "./CurlDialog";
 import type { ListSettings } from "./listRequest";
@@ -39,7 +40,7 @@ export function ListCard({ list, otherList, settings, action, onChange, onWhyNot
       <header className="card-header">
         <h2>{list.name}</h2>
         <div className="row">
-          <Button isSmall icon={Terminal} disabled={list.request === undefined} onClick={() => setOpenDialog("curl")}>
+          <Button isSmall icon={Terminal} disabled={list.query === undefined} onClick={() => setOpenDialog("curl")}>
             Copy as curl
           </Button>
           {canSave && (
@@ -55,9 +56,7 @@ export function ListCard({ list, otherList, settings, action, onChange, onWhyNot
         <ListResult list={list} otherList={otherList} onWhyNot={onWhyNot} />
       </div>
       {openDialog === "save" && <SaveScenarioDialog settings={settings} onChange={onChange} onClose={closeDialog} />}
-      {openDialog === "curl" && list.request && (
-        <CurlDialog request={list.request} version={list.version} onClose={closeDialog} />
-      )}
+      {openDialog === "curl" && list.query && <CurlDialog query={list.query} onClose={closeDialog} />}
     </section>
   );
 }
@@ -65,7 +64,7 @@ export function ListCard({ list, otherList, settings, action, onChange, onWhyNot
 function ListResult({ list, otherList, onWhyNot }: ListResultProps) {
   const { data: response, error } = list.response;
   const canExplain = useIsAllowed("explain");
-  if (list.request === undefined) {
+  if (list.query === undefined) {
     return <MissingSubject />;
   }
   if (error !== undefined && isShownInForm(error)) {
@@ -105,6 +104,7 @@ function ListResult({ list, otherList, onWhyNot }: ListResultProps) {
           onWhyNot={canExplain ? onWhyNot : undefined}
         />
       )}
+      <FallbackLine fallback={response.fallback} />
       <ResponseNotices response={response} />
     </>
   );

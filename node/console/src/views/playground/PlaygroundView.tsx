@@ -3,39 +3,18 @@
 import "./playground.css";
 import { Columns2, X } from "lucide-react";
 import { useLayoutEffect, useState } from "react";
-import { session } from "@/api/session";
 import type { PickedItem } from "@/catalog/ItemPicker";
 import { BlockedPicturesHint } from "@/catalog/ItemPicture";
 import { navigate, useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
-import { createStore, useStore } from "@/lib/store";
+import { useStore } from "@/lib/store";
 import { Button, IconButton, Page, Permitted } from "@/ui";
 import { OnboardingList, PageRows } from "./FixedLists";
 import { ListCard } from "./ListCard";
-import type { ListSettings, ListSubject } from "./listRequest";
+import { changeForm, changeSubject, chooseList, playgroundForm } from "./playgroundForm";
 import { SubjectCard } from "./SubjectCard";
 import { usePreviewedList } from "./usePreviewedList";
 import { WhyNotDialog } from "./WhyNotDialog";
-
-interface PlaygroundForm {
-  subject: ListSubject;
-  settingsA: ListSettings;
-  /** Undefined while there is no second list. */
-  settingsB?: ListSettings;
-}
-
-const BLANK_FORM: PlaygroundForm = {
-  subject: { kind: "user", userId: "", items: [], window: "", itemCount: 10 },
-  settingsA: { rules: {} },
-};
-
-/** The form outlives the view, so that a look at an item's page does not lose it. */
-const playgroundForm = createStore(BLANK_FORM);
-session.subscribe(() => playgroundForm.set(BLANK_FORM));
-
-function changeForm(change: Partial<PlaygroundForm>): void {
-  playgroundForm.set({ ...playgroundForm.get(), ...change });
-}
 
 export default function PlaygroundView() {
   useLinkParameters();
@@ -55,17 +34,19 @@ export default function PlaygroundView() {
 function useLinkParameters(): void {
   const { params } = useRoute();
   useLayoutEffect(() => {
-    const { subject, settingsB } = playgroundForm.get();
     const userId = params.get("user");
     const itemId = params.get("item");
     if (userId !== null) {
-      changeForm({ subject: { ...subject, kind: "user", userId } });
+      chooseList("user");
+      changeSubject({ userId });
     } else if (itemId !== null) {
-      changeForm({ subject: { ...subject, kind: "similar", items: [{ id: itemId, title: params.get("title") }] } });
+      chooseList("similar");
+      changeSubject({ items: [{ id: itemId, title: params.get("title") }] });
     }
     const version = Number(params.get("version"));
     if (Number.isInteger(version) && version > 0) {
-      changeForm({ settingsB: { rules: {}, ...settingsB, version } });
+      const { settingsA, settingsB } = playgroundForm.get();
+      changeForm({ settingsB: { ...(settingsB ?? settingsA), version } });
     }
     // Otherwise the browser's Back button would later undo the viewer's own choice.
     if (params.size > 0) {
@@ -75,13 +56,19 @@ function useLinkParameters(): void {
 }
 
 function Playground() {
-  const { subject } = useStore(playgroundForm);
+  const form = useStore(playgroundForm);
+  const { subject } = form;
+  const itemCount = form.settingsA.rules.n ?? undefined;
   return (
     <>
-      <SubjectCard subject={subject} onChange={(subject) => changeForm({ subject })} />
-      {subject.kind === "rows" && <PageRows subject={subject} />}
-      {subject.kind === "onboarding" && <OnboardingList itemCount={subject.itemCount} />}
-      {subject.kind !== "rows" && subject.kind !== "onboarding" && <AdjustableLists />}
+      <SubjectCard form={form} />
+      {subject.mode === "rows" && <PageRows subject={subject} itemCount={itemCount} />}
+      {subject.mode === "onboarding" && (
+        <Permitted operation="onboarding" roles="query">
+          <OnboardingList itemCount={itemCount} />
+        </Permitted>
+      )}
+      {subject.mode !== "rows" && subject.mode !== "onboarding" && <AdjustableLists />}
     </>
   );
 }

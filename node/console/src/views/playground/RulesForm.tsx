@@ -1,11 +1,14 @@
 // The model version, filter, boosts, formula and re-ranking options of one list.
 
-import { ApiError, type Boost, type Scenario } from "@docent/client";
+import type { Boost, Scenario } from "@docent/client";
 import { Plus, X } from "lucide-react";
 import { useState } from "react";
 import { useScenarios, useServableModels } from "@/api/choices";
-import { capitalize, formatList } from "@/lib/format";
+import { toFieldError } from "@/api/fieldErrors";
+import { capitalize } from "@/lib/format";
 import { Button, IconButton, SelectField, SliderField, TextField } from "@/ui";
+import { PeriodBadge } from "@/views/scenarios/PeriodBadge";
+import { describeScenario } from "@/views/scenarios/wording";
 import { locateMistake } from "./filterError";
 import type { ListSettings } from "./listRequest";
 import type { PreviewedList } from "./usePreviewedList";
@@ -15,12 +18,9 @@ const MAX_BOOSTS = 6;
 
 const RERANKING_OPTIONS = ["diversity", "serendipity", "exploration"] as const;
 
-/** The fields of a scenario that this form edits or replaces. It keeps the others as they are. */
-const EDITED_FIELDS = ["filter", "boost", "boost_formula", "n", "revision", ...RERANKING_OPTIONS];
-
 /** Returns true if the form shows this error at one of its fields. */
 export function isShownInForm(error: Error): boolean {
-  return error instanceof ApiError && /^(request\.)?(filter$|boost_formula$|boost\[)/.test(error.field ?? "");
+  return /^(filter$|boost_formula$|boost\[\d+\]\.(filter|factor)$)/.test(toFieldError(error, "draft.")?.path ?? "");
 }
 
 interface RulesFormProps {
@@ -33,7 +33,7 @@ export function RulesForm({ list, settings, onChange }: RulesFormProps) {
   const { rules } = settings;
   const boosts = rules.boost ?? [];
   const changeRules = (change: Scenario) => onChange({ ...settings, rules: { ...rules, ...change } });
-  const otherFields = Object.keys(rules).filter((field) => !EDITED_FIELDS.includes(field));
+  const otherRules = settings.scenarioName === undefined ? [] : describeOtherRules(rules);
 
   return (
     <div className="rules-form">
@@ -43,7 +43,7 @@ export function RulesForm({ list, settings, onChange }: RulesFormProps) {
         placeholder='Such as category == "Comedy"'
         value={rules.filter ?? ""}
         error={errorOfField(list, "filter")}
-        rejectedFilter={list.request?.filter ?? undefined}
+        rejectedFilter={list.query?.draft.filter ?? undefined}
         onChange={(filter) => changeRules({ filter })}
       />
       <FilterField
@@ -51,7 +51,7 @@ export function RulesForm({ list, settings, onChange }: RulesFormProps) {
         placeholder="Such as log(1 + price)"
         value={rules.boost_formula ?? ""}
         error={errorOfField(list, "boost_formula")}
-        rejectedFilter={list.request?.boost_formula ?? undefined}
+        rejectedFilter={list.query?.draft.boost_formula ?? undefined}
         onChange={(formula) => changeRules({ boost_formula: formula })}
       />
       {boosts.map((boost, index) => (
@@ -73,7 +73,7 @@ export function RulesForm({ list, settings, onChange }: RulesFormProps) {
             max={1}
             step={0.05}
             value={rules[option] ?? 0}
-            onChange={(value) => changeRules({ [option]: value })}
+            onChange={(value) => changeRules({ [option]: value || undefined })}
           />
         ))}
       </div>
@@ -86,9 +86,7 @@ export function RulesForm({ list, settings, onChange }: RulesFormProps) {
         >
           Add a boost
         </Button>
-        {otherFields.length > 0 && (
-          <span className="muted small">Also from the scenario: {formatList(otherFields)}</span>
-        )}
+        {otherRules.length > 0 && <span className="muted small">{otherRules.join(" · ")}</span>}
       </div>
     </div>
   );
@@ -123,7 +121,7 @@ function SourceFields({ settings, onChange }: Omit<RulesFormProps, "list">) {
             ...settings,
             scenarioName: name || undefined,
             base: scenarios.get(name),
-            rules: scenarios.get(name) ?? {},
+            rules: scenarios.get(name) ?? { list: settings.rules.list, n: settings.rules.n },
           })
         }
       />
@@ -152,11 +150,16 @@ function BoostRow({ list, boosts, index, onChange, onRemove }: BoostRowProps) {
         placeholder="Such as popularity < 100"
         value={boost.filter}
         error={errorOf("filter")}
-        rejectedFilter={list.request?.boost?.[sentIndex]?.filter}
+        rejectedFilter={list.query?.draft.boost?.[sentIndex]?.filter}
         onChange={(filter) => onChange({ filter })}
       />
       <FactorField value={boost.factor} error={errorOf("factor")} onChange={(factor) => onChange({ factor })} />
       <IconButton icon={X} label={`Remove boost ${index + 1}`} onClick={onRemove} />
+      {boost.when && (
+        <div>
+          <PeriodBadge when={boost.when} />
+        </div>
+      )}
     </div>
   );
 }
@@ -198,7 +201,7 @@ function FilterField({ error, rejectedFilter = "", ...rest }: FilterFieldProps) 
   const mistake = error === undefined ? undefined : locateMistake(rejectedFilter, error);
   return (
     <div className="filter-field">
-      <TextField error={error && capitalize(error)} {...rest} />
+      <TextField error={error} {...rest} />
       {mistake && (
         <pre className="filter-mistake">
           {mistake.before}
@@ -210,7 +213,13 @@ function FilterField({ error, rejectedFilter = "", ...rest }: FilterFieldProps) 
   );
 }
 
-function errorOfField({ response: { error } }: PreviewedList, field: string): string | undefined {
-  const isAboutField = error instanceof ApiError && error.field?.replace(/^request\./, "") === field;
-  return isAboutField ? error.message : undefined;
+function errorOfField({ response }: PreviewedList, path: string): string | undefined {
+  const error = toFieldError(response.error, "draft.");
+  return error?.path === path ? error.message : undefined;
+}
+
+/** Describes what a scenario has brought along that this form does not show. */
+function describeOtherRules(rules: Scenario): string[] {
+  const { filter, boost, boost_formula, diversity, serendipity, exploration, ...others } = rules;
+  return describeScenario(others).map(({ text, itemId }) => (itemId === undefined ? text : `${itemId} ${text}`));
 }

@@ -3,9 +3,11 @@
 import { useState } from "react";
 import { useScenarios } from "@/api/choices";
 import { saveScenario } from "@/api/scenarios";
+import { NAME_RULES } from "@/lib/names";
 import { ActionDialog, CodeBlock, Notice, TextField } from "@/ui";
 import { reapplyChanges } from "@/views/scenarios/changes";
 import { ConflictNotice } from "@/views/scenarios/ConflictNotice";
+import { RunningExperimentsNotice } from "@/views/scenarios/RunningExperimentsNotice";
 import { type ListSettings, withoutBlanks } from "./listRequest";
 
 interface SaveScenarioDialogProps {
@@ -46,7 +48,7 @@ export function SaveScenarioDialog({ settings, onChange, onClose }: SaveScenario
     >
       <TextField
         label="Name"
-        required
+        {...NAME_RULES}
         placeholder="home-page"
         hint="Requests and experiments use the scenario by this name."
         value={name}
@@ -57,6 +59,7 @@ export function SaveScenarioDialog({ settings, onChange, onClose }: SaveScenario
         <Notice tone="neutral">A scenario holds only rules, so the model version is not saved.</Notice>
       )}
       {isOutdated && <ConflictNotice base={replaced ?? {}} saved={current} onKeepChanges={keepChanges} />}
+      <RunningExperimentsNotice scenarioName={name} />
       {isReplacing && (
         <Notice tone="warning" title="This scenario exists">
           Replacing it changes the lists of all requests that name it, at once.

@@ -2,17 +2,20 @@
 
 import { X } from "lucide-react";
 import { client } from "@/api/client";
+import { useIsAllowed } from "@/api/queries";
 import { usePolled } from "@/api/usePolled";
 import { ItemPicker, type PickedItem } from "@/catalog/ItemPicker";
 import { useExampleUsers } from "@/catalog/useExampleUsers";
 import { pluralize } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import { Card, SelectField, TextField } from "@/ui";
-import { LIST_KINDS, type ListSubject } from "./listRequest";
+import { NumberField } from "@/views/scenarios/inputs";
+import { findListChoice, LIST_LABELS, type ListChoice, listInputs } from "./listRequest";
+import { changeSharedRules, changeSubject, chooseList, type PlaygroundForm, takesPeriod } from "./playgroundForm";
 
 const EXAMPLE_COUNT = 5;
 
-const KINDS = Object.entries(LIST_KINDS).map(([kind, { label }]) => ({ value: kind as ListSubject["kind"], label }));
+const KINDS = Object.entries(LIST_LABELS).map(([choice, label]) => ({ value: choice as ListChoice, label }));
 
 const WINDOWS = [
   { value: "", label: "Default" },
@@ -23,22 +26,20 @@ const WINDOWS = [
   { value: "365d", label: "Last year" },
 ];
 
-const ITEM_COUNTS = ["5", "10", "20", "50"].map((count) => ({ value: count, label: `${count} items` }));
-
-interface SubjectProps {
-  subject: ListSubject;
-  onChange(subject: ListSubject): void;
-}
-
-export function SubjectCard({ subject, onChange }: SubjectProps) {
-  const { inputs } = LIST_KINDS[subject.kind];
-  const isBasket = inputs.includes("basket");
+/** The kind, the period and the length are shown as List A has them, and a change applies to both lists. */
+export function SubjectCard({ form: { subject, settingsA, settingsB } }: { form: PlaygroundForm }) {
+  const { rules } = settingsA;
+  const choice = findListChoice(subject, rules);
+  const inputs = [...listInputs(subject, settingsA), ...(settingsB ? listInputs(subject, settingsB) : [])];
+  const isBasket = inputs.includes("cart");
   const takesItems = isBasket || inputs.includes("item");
   const chosenItems = isBasket ? subject.items : subject.items.slice(-1);
+  const period = rules.window ?? "";
+  const isListedPeriod = WINDOWS.some(({ value }) => value === period);
 
   function chooseItem(item: PickedItem) {
     const keptItems = isBasket ? chosenItems.filter(({ id }) => id !== item.id) : [];
-    onChange({ ...subject, items: [...keptItems, item] });
+    changeSubject({ items: [...keptItems, item] });
   }
 
   return (
@@ -46,42 +47,44 @@ export function SubjectCard({ subject, onChange }: SubjectProps) {
       <div className="subject-form">
         <SelectField
           label="Kind of list"
-          choices={KINDS}
-          value={subject.kind}
-          onChange={(kind) => onChange({ ...subject, kind })}
+          choices={KINDS.filter(({ value }) => value !== "none" || choice === "none")}
+          value={choice}
+          onChange={chooseList}
         />
         {inputs.includes("text") && (
-          <TextField label="Text" value={subject.text ?? ""} onChange={(text) => onChange({ ...subject, text })} />
+          <TextField label="Text" value={subject.text} onChange={(text) => changeSubject({ text })} />
         )}
         {inputs.includes("user") && (
-          <TextField label="User id" value={subject.userId} onChange={(userId) => onChange({ ...subject, userId })} />
+          <TextField label="User id" value={subject.userId} onChange={(userId) => changeSubject({ userId })} />
         )}
         {takesItems && <ItemPicker onPick={chooseItem} />}
-        {inputs.includes("window") && (
+        {takesPeriod(choice) && (
           <SelectField
             label="Period"
-            choices={WINDOWS}
-            value={subject.window}
-            onChange={(window) => onChange({ ...subject, window })}
+            choices={isListedPeriod ? WINDOWS : [...WINDOWS, { value: period, label: `Last ${period}` }]}
+            value={period}
+            onChange={(window) => changeSharedRules({ window: window || undefined })}
           />
         )}
-        <SelectField
+        <NumberField
           label="Length"
-          choices={ITEM_COUNTS}
-          value={String(subject.itemCount)}
-          onChange={(count) => onChange({ ...subject, itemCount: Number(count) })}
+          path="n"
+          placeholder="10"
+          value={rules.n}
+          onChange={(n) => changeSharedRules({ n })}
         />
       </div>
-      {inputs.includes("user") && <UserExamples subject={subject} onChange={onChange} />}
+      {inputs.includes("user") && <UserExamples userId={subject.userId.trim()} />}
       {takesItems && chosenItems.length === 0 && <ItemExamples onPick={chooseItem} />}
       {takesItems && chosenItems.length > 0 && (
-        <ChosenItems items={chosenItems} onChange={(items) => onChange({ ...subject, items })} />
+        <ChosenItems items={chosenItems} onChange={(items) => changeSubject({ items })} />
       )}
     </Card>
   );
 }
 
-function UserExamples({ subject, onChange }: SubjectProps) {
+function UserExamples({ userId }: { userId: string }) {
+  const canReadUsers = useIsAllowed("get_user");
   const users = useExampleUsers().data?.slice(0, EXAMPLE_COUNT) ?? [];
   if (users.length === 0) {
     return null;
@@ -94,15 +97,15 @@ function UserExamples({ subject, onChange }: SubjectProps) {
           key={user_id}
           type="button"
           className="chip"
-          aria-pressed={user_id === subject.userId}
-          onClick={() => onChange({ ...subject, userId: String(user_id) })}
+          aria-pressed={user_id === userId}
+          onClick={() => changeSubject({ userId: String(user_id) })}
         >
           <strong className="truncate">{user_id}</strong>
           <span className="muted nowrap">· {pluralize(events ?? 0, "event")}</span>
         </button>
       ))}
-      {subject.userId !== "" && (
-        <a className="history-link" href={hrefTo(["data", "users", subject.userId])}>
+      {canReadUsers && userId !== "" && (
+        <a className="history-link" href={hrefTo(["data", "users", userId])}>
           This user’s history
         </a>
       )}

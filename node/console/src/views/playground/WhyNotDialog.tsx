@@ -6,6 +6,7 @@ import { client } from "@/api/client";
 import { usePolled } from "@/api/usePolled";
 import { ItemPicker, type PickedItem } from "@/catalog/ItemPicker";
 import { capitalize, formatCompact } from "@/lib/format";
+import type { ListQuery } from "@/lists/listQuery";
 import { Badge, type Column, Dialog, ErrorNotice, LoadingState, Table, ApiText } from "@/ui";
 import { describeReason } from "./RankedItems";
 import type { PreviewedList } from "./usePreviewedList";
@@ -30,14 +31,16 @@ export function WhyNotDialog({ lists, initialItem, onClose }: WhyNotDialogProps)
       {item === undefined ? (
         <p className="muted">Choose an item that you expected, to see what kept it out of each list.</p>
       ) : (
-        lists.map((list) => <ListExplanation key={list.name} list={list} itemId={item.id} />)
+        lists.map(
+          ({ name, query }) => query && <ListExplanation key={name} name={name} query={query} itemId={item.id} />,
+        )
       )}
     </Dialog>
   );
 }
 
-function ListExplanation({ list: { name, request = {}, version }, itemId }: { list: PreviewedList; itemId: string }) {
-  const question = { item_id: itemId, version, request };
+function ListExplanation({ name, query, itemId }: { name: string; query: ListQuery; itemId: string }) {
+  const question = { ...query, item_id: itemId };
   const { data, error } = usePolled(["explain", question], (signal) => client.explain(question, { signal }), {
     intervalMs: false,
   });

@@ -10,7 +10,7 @@ export interface FilterMistake {
 
 /** Returns undefined if the message does not begin with a position, such as "line 2, column 5: ". */
 export function locateMistake(filter: string, message: string): FilterMistake | undefined {
-  const position = /^(?:line (\d+), )?column (\d+): /.exec(message);
+  const position = /^(?:line (\d+), )?column (\d+): /i.exec(message);
   if (position === null) {
     return undefined;
   }

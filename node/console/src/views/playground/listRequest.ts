@@ -1,47 +1,104 @@
-// Turns the playground's form into a request, and the request into a `curl` command.
+// The playground's form, and the page view that it stands for.
 
-import type { RecommendRequest, Scenario } from "@docent/client";
+import type { ListKind, Scenario } from "@docent/client";
 import type { PickedItem } from "@/catalog/ItemPicker";
+import {
+  buildListQuery,
+  findMissingInput,
+  type ListQuery,
+  type ListSource,
+  type PageInput,
+  type PageView,
+  requiredInput,
+} from "@/lists/listQuery";
 
-/** The kinds of lists, each with what it is for: a user, one item, a basket or a text, and a window of time. */
-export const LIST_KINDS = {
-  user: { label: "For a user", inputs: ["user"] },
-  basket: { label: "For a basket", inputs: ["basket"] },
-  similar: { label: "Similar items", inputs: ["item"] },
-  bought_together: { label: "Bought together", inputs: ["basket"] },
-  buy_again: { label: "Buy again", inputs: ["user"] },
-  recently_viewed: { label: "Recently viewed", inputs: ["user"] },
-  continue: { label: "Continue", inputs: ["user"] },
-  because_you_viewed: { label: "Because you viewed", inputs: ["user"] },
-  text: { label: "For a text", inputs: ["text", "user"] },
-  latest: { label: "Latest", inputs: [] as string[] },
-  popular: { label: "Popular", inputs: ["window"] },
-  trending: { label: "Trending", inputs: ["window"] },
-  rows: { label: "Rows of a page", inputs: ["user", "item"] },
-  onboarding: { label: "To ask a new user about", inputs: [] as string[] },
+/** The three ways to ask for personal picks, each with its inputs. The first input is required. */
+const PERSONAL_MODES = {
+  user: ["user"],
+  basket: ["cart"],
+  text: ["text", "user"],
+} satisfies Record<string, PageInput[]>;
+
+/** What the playground shows apart from the kind of list that the rules choose. */
+export type PlaygroundMode = keyof typeof PERSONAL_MODES | "rows" | "onboarding";
+
+export type ListChoice = PlaygroundMode | Exclude<ListKind, "recommendations">;
+
+export const LIST_LABELS: Record<ListChoice, string> = {
+  user: "For a user",
+  basket: "For a basket",
+  similar: "Similar items",
+  bought_together: "Bought together",
+  buy_again: "Buy again",
+  recently_viewed: "Recently viewed",
+  continue: "Continue",
+  because_you_viewed: "Because you viewed",
+  text: "For a text",
+  latest: "Latest",
+  popular: "Popular",
+  trending: "Trending",
+  none: "No row",
+  rows: "Rows of a page",
+  onboarding: "To ask a new user about",
 };
 
-/** Whom or what both lists are for. The fields of the other kinds are kept, so that switching back loses nothing. */
+/** Whom or what both lists are for. What a list does not take is kept, so that switching back loses nothing. */
 export interface ListSubject {
-  kind: keyof typeof LIST_KINDS;
+  mode: PlaygroundMode;
   userId: string;
   /** A list for one item takes the last. */
   items: PickedItem[];
-  text?: string;
-  /** Empty for the list's default. */
-  window: string;
-  itemCount: number;
+  text: string;
 }
 
-/** What makes one list differ from the other. */
-export interface ListSettings {
-  /** Undefined for the live version. */
-  version?: number;
-  /** The scenario from which the rules were copied, or under which they were last saved. */
-  scenarioName?: string;
-  /** That scenario as it was then. Replacing it expects this revision. */
+/** What makes one list differ from the other. Its rules include the kind of list and the length. */
+export interface ListSettings extends ListSource {
+  /** The scenario `scenarioName` as it was when the rules were copied or saved. Replacing it expects this revision. */
   base?: Scenario;
-  rules: Scenario;
+}
+
+export function isMode(choice: ListChoice): choice is PlaygroundMode {
+  return choice in PERSONAL_MODES || choice === "rows" || choice === "onboarding";
+}
+
+/** Returns what the control "Kind of list" shows for these rules. */
+export function findListChoice({ mode }: ListSubject, { list }: Scenario): ListChoice {
+  const isFixed = mode === "rows" || mode === "onboarding";
+  return isFixed || list == null || list === "recommendations" ? mode : list;
+}
+
+function listOwnInputs(choice: ListChoice): PageInput[] {
+  if (choice === "rows") {
+    return ["user", "item"];
+  }
+  if (choice === "onboarding") {
+    return [];
+  }
+  if (isMode(choice)) {
+    return PERSONAL_MODES[choice];
+  }
+  const input = requiredInput(choice);
+  return input === undefined ? [] : [input];
+}
+
+/** Returns the inputs that a list takes. A scenario's conditions and fallback can depend on any user and product. */
+export function listInputs(subject: ListSubject, { rules, scenarioName }: ListSettings): PageInput[] {
+  const choice = findListChoice(subject, rules);
+  const inputs = listOwnInputs(choice);
+  if (scenarioName === undefined || choice === "rows" || choice === "onboarding") {
+    return inputs;
+  }
+  return inputs.includes("cart") ? [...inputs, "user"] : [...inputs, "user", "item"];
+}
+
+export function toPageView({ userId, items, text }: ListSubject, inputs: PageInput[]): PageView {
+  const itemIds = items.map(({ id }) => id);
+  return {
+    userId: inputs.includes("user") ? userId.trim() : undefined,
+    itemId: inputs.includes("item") ? itemIds.at(-1) : undefined,
+    cart: inputs.includes("cart") ? itemIds : undefined,
+    text: inputs.includes("text") ? text.trim() : undefined,
+  };
 }
 
 /** Returns the rules without the fields that are blank in the form. */
@@ -52,72 +109,23 @@ export function withoutBlanks({ revision: _, ...rules }: Scenario): Scenario {
     filter: rules.filter?.trim() ? rules.filter : undefined,
     boost: boost?.length ? boost : undefined,
     boost_formula: rules.boost_formula?.trim() ? rules.boost_formula : undefined,
-    diversity: rules.diversity || undefined,
-    serendipity: rules.serendipity || undefined,
-    exploration: rules.exploration || undefined,
   };
 }
 
-/** Returns the request for a list, or undefined if the subject is incomplete or needs another call. */
-export function buildRequest(subject: ListSubject, rules: Scenario): RecommendRequest | undefined {
-  // The playground chooses the kind of list itself, and a request cannot have a fallback.
-  const { list, fallback, ...requestRules } = withoutBlanks(rules);
-  const options = { ...requestRules, n: subject.itemCount };
-  const { kind, userId } = subject;
-  const itemIds = subject.items.map(({ id }) => id);
-  switch (kind) {
-    case "user":
-      return userId === "" ? undefined : { user_id: userId, ...options };
-    case "buy_again":
-    case "recently_viewed":
-    case "continue":
-    case "because_you_viewed":
-      return userId === "" ? undefined : { list: kind, user_id: userId, ...options };
-    case "basket":
-      return itemIds.length === 0 ? undefined : { item_ids: itemIds, ...options };
-    case "similar":
-      return itemIds.length === 0 ? undefined : { list: kind, item_ids: itemIds.slice(-1), ...options };
-    case "bought_together":
-      return itemIds.length === 0 ? undefined : { list: kind, item_ids: itemIds, ...options };
-    case "text":
-      return subject.text?.trim() ? { text: subject.text, user_id: userId || undefined, ...options } : undefined;
-    case "latest":
-      return { list: kind, ...options };
-    case "popular":
-    case "trending":
-      return { list: kind, ...options, window: subject.window || options.window };
-    case "rows":
-    case "onboarding":
-      return undefined;
+/** Returns undefined while the viewer has yet to choose whom or what the list is for. */
+export function buildQuery(subject: ListSubject, settings: ListSettings): ListQuery | undefined {
+  const { rules, scenarioName } = settings;
+  const view = toPageView(subject, listInputs(subject, settings));
+  const choice = findListChoice(subject, rules);
+  const isIncomplete =
+    findMissingInput(rules, view) !== undefined ||
+    (choice === "user" && !view.userId) ||
+    (choice === "basket" && !view.cart?.length) ||
+    (choice === "text" && !view.text);
+  // A scenario has an answer for a page that knows nothing, such as its fallback.
+  const hasAnswer = scenarioName !== undefined && (rules.fallback != null || choice === "user");
+  if (isIncomplete && !hasAnswer) {
+    return undefined;
   }
-}
-
-export interface CurlTarget {
-  baseUrl: string;
-  needsKey: boolean;
-  collection?: string;
-  /** Only a preview can name a version, so a command with one calls the preview's route. */
-  version: number | undefined;
-}
-
-/** Returns a command for a POSIX shell. It takes the key from a variable, so that it is safe to share. */
-export function toCurlCommand(
-  request: RecommendRequest,
-  { baseUrl, needsKey, collection, version }: CurlTarget,
-): string {
-  const path = version === undefined ? "/v1/recommend" : "/v1/recommend:preview";
-  const body = version === undefined ? request : { version, request };
-  const lines = [`curl -sS ${quoteForShell(baseUrl + path)}`];
-  if (needsKey) {
-    lines.push('-H "Authorization: Bearer $DOCENT_KEY"');
-  }
-  if (collection !== undefined) {
-    lines.push(`-H ${quoteForShell(`Docent-Collection: ${collection}`)}`);
-  }
-  lines.push("-H 'Content-Type: application/json'", `-d ${quoteForShell(JSON.stringify(body))}`);
-  return lines.join(" \\\n  ");
-}
-
-function quoteForShell(text: string): string {
-  return `'${text.replaceAll("'", "'\\''")}'`;
+  return buildListQuery({ ...settings, rules: withoutBlanks(rules) }, view);
 }

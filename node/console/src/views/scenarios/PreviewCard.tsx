@@ -1,84 +1,65 @@
 // The row before and after the unsaved changes, for a product, a user and a date.
 
-import type { FallbackReason, RecommendedItem, RecommendResponse, Scenario } from "@docent/client";
+import type { RecommendedItem, RecommendResponse, Scenario } from "@docent/client";
 import { useMemo } from "react";
 import { client } from "@/api/client";
+import { describeMistake, toFieldError } from "@/api/fieldErrors";
 import { useIsAllowed } from "@/api/queries";
 import { type Polled, usePolled } from "@/api/usePolled";
 import { ItemLink } from "@/catalog/ItemLink";
 import { BlockedPicturesHint, ItemPicture } from "@/catalog/ItemPicture";
 import { SourceItemLine } from "@/catalog/SourceItemLine";
 import { useExampleUsers } from "@/catalog/useExampleUsers";
+import { formatPrice } from "@/lib/format";
 import { useDebounced } from "@/lib/useDebounced";
-import { HISTORY_KINDS, LIST_KINDS } from "@/lib/listKinds";
+import { FallbackLine } from "@/lists/FallbackLine";
+import { buildListQuery, findMissingInput, type PageView } from "@/lists/listQuery";
 import { Badge, Card, ErrorNotice, Loaded, Notice, type Tone } from "@/ui";
 import { ResponseNotices } from "@/views/playground/ResponseNotices";
-import { toFieldError } from "./formContext";
 import { ItemField, SuggestingField, TimeField } from "./inputs";
-
-const FALLBACK_REASONS: Record<FallbackReason, string> = {
-  missing_item: "no product is chosen",
-  missing_user: "no user is chosen",
-  unknown_item: "the product is unknown",
-  unknown_user: "nothing is known about this user",
-  empty_list: "the list would be empty",
-};
-
-/** The fields of a request that describe a page view. */
-export interface PreviewSubject {
-  item_id?: string;
-  user_id?: string;
-  at?: string;
-}
 
 interface Preview extends RecommendResponse {
   /** What the kind of list needs and the viewer has not chosen. A visitor's page would send it. */
   missingInput?: "product" | "user";
 }
 
-function needsProduct({ list }: Scenario): boolean {
-  return list === "similar" || list === "bought_together";
-}
-
 /** Puts a row that needs a product on the best seller's page, until the viewer chooses another product or none. */
-export function useExampleProduct(scenario: Scenario, chosen: PreviewSubject): PreviewSubject {
+export function useExampleProduct(scenario: Scenario, chosen: PageView): PageView {
+  const needsProduct = findMissingInput(scenario, {}) === "product";
   const bestSellers = usePolled(
     ["example-product"],
     (signal) => client.preview({ request: { list: "popular", n: 1 } }, { signal }),
-    { isReadOnce: true, isEnabled: useIsAllowed("preview_recommendations") && needsProduct(scenario) },
+    { isReadOnce: true, isEnabled: useIsAllowed("preview_recommendations") && needsProduct },
   );
   const exampleId = bestSellers.data?.items[0]?.id;
-  return useMemo(() => ({ item_id: exampleId, ...chosen }), [exampleId, chosen]);
+  return useMemo(() => ({ itemId: exampleId, ...chosen }), [exampleId, chosen]);
 }
 
-async function fetchPreview(body: { draft: Scenario; request: PreviewSubject }, signal: AbortSignal): Promise<Preview> {
-  const preview: Preview = await client.preview(body, { signal });
-  if (needsProduct(body.draft) && !body.request.item_id) {
-    preview.missingInput = "product";
-  } else if (body.draft.list && HISTORY_KINDS.includes(body.draft.list) && !body.request.user_id) {
-    preview.missingInput = "user";
+/** Fetches a scenario's list once the typing has paused. The objects must keep their identity between renders. */
+export function usePreview(scenarioName: string, scenario: Scenario, subject: PageView): Polled<Preview> {
+  const rules = useDebounced(scenario);
+  const view = useDebounced(subject);
+  const query = buildListQuery({ scenarioName, rules }, view);
+
+  async function fetchPreview(signal: AbortSignal): Promise<Preview> {
+    return { ...(await client.preview(query, { signal })), missingInput: findMissingInput(rules, view) };
   }
-  return preview;
-}
 
-/** Fetches a scenario's list once the typing has paused. Both arguments must keep their identity between renders. */
-export function usePreview(scenario: Scenario, subject: PreviewSubject): Polled<Preview> {
-  const body = { draft: useDebounced(scenario), request: useDebounced(subject) };
-  const preview = usePolled(["scenario-preview", body], (signal) => fetchPreview(body, signal), {
+  const preview = usePolled(["scenario-preview", query], fetchPreview, {
     intervalMs: false,
     isEnabled: useIsAllowed("preview_recommendations"),
     keepsPreviousData: true,
   });
   // An error about earlier rules could appear at the wrong one.
-  return body.draft === scenario ? preview : { ...preview, error: undefined };
+  return rules === scenario ? preview : { ...preview, error: undefined };
 }
 
 interface PreviewCardProps {
-  subject: PreviewSubject;
+  subject: PageView;
   before: Polled<Preview>;
   /** Undefined while there are no unsaved changes. */
   after: Polled<Preview> | undefined;
-  onChange(subject: PreviewSubject): void;
+  onChange(subject: PageView): void;
 }
 
 export function PreviewCard({ subject, before, after, onChange }: PreviewCardProps) {
@@ -89,8 +70,8 @@ export function PreviewCard({ subject, before, after, onChange }: PreviewCardPro
     <Card title="Preview" description="Visitors do not see it, and it counts in no results.">
       <ItemField
         label="On the page of"
-        itemId={subject.item_id ?? ""}
-        onChange={(id) => onChange({ ...subject, item_id: id || undefined })}
+        itemId={subject.itemId ?? ""}
+        onChange={(id) => onChange({ ...subject, itemId: id })}
       />
       <div className="field-pairs">
         <SuggestingField
@@ -99,8 +80,8 @@ export function PreviewCard({ subject, before, after, onChange }: PreviewCardPro
           hint={canNameUsers ? undefined : "This needs the role train or operate."}
           disabled={!canNameUsers}
           suggestions={exampleUsers.map(({ user_id }) => String(user_id))}
-          value={subject.user_id ?? ""}
-          onChange={(id) => onChange({ ...subject, user_id: id || undefined })}
+          value={subject.userId ?? ""}
+          onChange={(id) => onChange({ ...subject, userId: id })}
         />
         <TimeField
           label="On another date"
@@ -156,11 +137,7 @@ function PreviewList({ name, list, other, mark }: PreviewListProps) {
                   <PreviewItem key={ranked.id} ranked={ranked} mark={other && !otherIds.has(ranked.id) ? mark : null} />
                 ))}
               </ol>
-              {fallback && (
-                <p className="muted small">
-                  This is the fallback, {LIST_KINDS[fallback.list].label}, because {FALLBACK_REASONS[fallback.reason]}.
-                </p>
-              )}
+              <FallbackLine fallback={fallback} />
             </>
           )}
         </Loaded>
@@ -178,7 +155,7 @@ function PreviewError({ error }: { error: Error }) {
   return (
     <details className="small">
       <summary>A rule is incomplete or has a mistake.</summary>
-      {error.message}
+      {describeMistake(error)}
     </details>
   );
 }
@@ -191,7 +168,7 @@ function PreviewItem({ ranked: { id, item, source }, mark }: { ranked: Recommend
       <div className="small">
         <ItemLink id={id} title={item?.title} />
         <div className="row">
-          {price != null && <span className="muted">{typeof price === "number" ? price.toFixed(2) : `${price}`}</span>}
+          {price != null && <span className="muted">{formatPrice(price)}</span>}
           {source === "pinned" && <Badge tone="accent">Pinned</Badge>}
           {mark && <Badge tone={mark.tone}>{mark.label}</Badge>}
         </div>

@@ -4,12 +4,12 @@ import type { RuleCondition } from "@docent/client";
 import { Plus, X } from "lucide-react";
 import { type ReactNode, useState } from "react";
 import { capitalize } from "@/lib/format";
-import { useNow } from "@/lib/useNow";
-import { Badge, Button, IconButton } from "@/ui";
+import { Button, IconButton } from "@/ui";
 import { ExpressionField } from "./ExpressionField";
 import { useFieldError } from "./formContext";
 import { TimeField } from "./inputs";
 import { endOfDay } from "./localTime";
+import { PeriodBadge } from "./PeriodBadge";
 
 /** What one entry of each option is called, and the server's limit on their number. */
 export const RULE_KINDS = {
@@ -110,14 +110,6 @@ function RuleFrame(props: WhenProps & { name: string; onRemove(): void; children
       )}
     </div>
   );
-}
-
-function PeriodBadge({ when: { from, until } }: { when: RuleCondition }) {
-  const nowMs = useNow();
-  if (until != null && new Date(until).getTime() <= nowMs) {
-    return <Badge tone="warning">Ended</Badge>;
-  }
-  return from != null && new Date(from).getTime() > nowMs ? <Badge tone="accent">Starts later</Badge> : null;
 }
 
 function WhenFields({ path, when, onChange }: WhenProps) {

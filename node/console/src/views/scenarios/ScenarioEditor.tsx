@@ -3,18 +3,21 @@
 import type { Scenario } from "@docent/client";
 import { useEffect, useRef, useState } from "react";
 import { client } from "@/api/client";
+import { toFieldError } from "@/api/fieldErrors";
 import { useIsAllowed } from "@/api/queries";
 import { saveScenario } from "@/api/scenarios";
 import { useAction } from "@/api/useAction";
 import { usePolled } from "@/api/usePolled";
+import type { PageView } from "@/lists/listQuery";
 import { ActionDialog, Badge, Button, ErrorNotice, Notice, Permitted, showToast } from "@/ui";
 import { reapplyChanges } from "./changes";
 import { ConflictNotice } from "./ConflictNotice";
 import { Differences } from "./Differences";
 import { useDrafts } from "./drafts";
-import { FormContext, toFieldError } from "./formContext";
-import { PreviewCard, type PreviewSubject, useExampleProduct, usePreview } from "./PreviewCard";
+import { FormContext } from "./formContext";
+import { PreviewCard, useExampleProduct, usePreview } from "./PreviewCard";
 import { listConditionFields, listItemFields } from "./ruleFields";
+import { RunningExperimentsNotice } from "./RunningExperimentsNotice";
 import { ScenarioForm } from "./ScenarioForm";
 
 /** Stands for a scenario that somebody deleted while it was being edited here. */
@@ -25,12 +28,12 @@ export function ScenarioEditor({ name, saved = DELETED_SCENARIO }: { name: strin
   const { drafts, setDraft } = useDrafts();
   const hasChanges = drafts.has(name);
   const { base, edited } = drafts.get(name) ?? { base: saved, edited: saved };
-  const [chosenSubject, setSubject] = useState<PreviewSubject>({});
+  const [chosenSubject, setSubject] = useState<PageView>({});
   const subject = useExampleProduct(edited, chosenSubject);
   const [isDiscarding, setIsDiscarding] = useState(false);
   const formRef = useRef<HTMLFormElement>(null);
-  const before = usePreview(saved, subject);
-  const after = usePreview(edited, subject);
+  const before = usePreview(name, saved, subject);
+  const after = usePreview(name, edited, subject);
   const { itemFields, conditionFields, problem: suggestionProblem } = useSuggestedFields();
   const save = useAction(() => saveScenario(name, edited, base), { onSuccess: finishSaving });
   const error = toFieldError(save.error, `${name}.`) ?? toFieldError(after.error, "draft.");
@@ -100,6 +103,7 @@ export function ScenarioEditor({ name, saved = DELETED_SCENARIO }: { name: strin
           )}
         </div>
       )}
+      {canChange && <RunningExperimentsNotice scenarioName={name} />}
       {canChange && suggestionProblem && <Notice tone="neutral">{suggestionProblem}</Notice>}
       <div className="scenario-editor">
         {/* Enter in a field must not publish a change. */}

@@ -21,11 +21,15 @@ function describeFilter(filter: string): string {
   return clauses?.join(" and ") ?? filter;
 }
 
+export function hasEnded(when: RuleCondition | null | undefined, nowMs = Date.now()): boolean {
+  return when?.until != null && new Date(when.until).getTime() <= nowMs;
+}
+
 function describeWhen(when: RuleCondition | null | undefined): string {
   const from = when?.from ? `, from ${formatTime(new Date(when.from).getTime())}` : "";
   const until = when?.until ? `, until ${formatTime(new Date(when.until).getTime())}` : "";
   const condition = when?.condition ? `, if ${describeFilter(when.condition)}` : "";
-  return from + until + condition;
+  return from + until + condition + (hasEnded(when) ? " (ended)" : "");
 }
 
 /** Describes the options that the form has no field for. */
@@ -65,15 +69,25 @@ export function describeScenario(scenario: Scenario): ScenarioLine[] {
   return lines;
 }
 
-/** Counts the rules, as in "2 pins, 1 cap". */
+interface DatedRule {
+  when?: RuleCondition | null;
+}
+
+function countCurrent(rules: DatedRule[] | null | undefined): number {
+  return rules?.filter(({ when }) => !hasEnded(when)).length ?? 0;
+}
+
+/** Counts the rules, as in "2 pins, 1 cap, 1 ended rule". */
 export function summarizeRules({ pins, filter, filters, boost, reserve, caps, boost_formula }: Scenario): string {
+  const allRules = [pins, filters, boost, reserve, caps].flatMap((rules): DatedRule[] => rules ?? []);
   const counts = {
-    pin: pins?.length,
-    filter: (filters?.length ?? 0) + (filter ? 1 : 0),
-    boost: boost?.length,
-    reserve: reserve?.length,
-    cap: caps?.length,
+    pin: countCurrent(pins),
+    filter: countCurrent(filters) + (filter ? 1 : 0),
+    boost: countCurrent(boost),
+    reserve: countCurrent(reserve),
+    cap: countCurrent(caps),
     formula: boost_formula ? 1 : 0,
+    "ended rule": allRules.length - countCurrent(allRules),
   };
   const parts = Object.entries(counts).flatMap(([noun, count]) => (count ? [pluralize(count, noun)] : []));
   return parts.join(", ") || "None";

@@ -13,7 +13,7 @@ export const BINARY = process.env.DOCENT_BINARY ?? join(import.meta.dirname, "..
 /** Another process may hold one of the ports that were drawn, so a start is tried with several sets of ports. */
 const MAX_START_ATTEMPTS = 5;
 
-/** A cluster of real processes on loopback, with one coordinator. */
+/** A cluster of real processes on loopback. */
 export class LocalCluster {
   #process;
   #exited;
@@ -31,11 +31,11 @@ export class LocalCluster {
    * Starts a cluster and waits until it is ready. With `isSecure` it requires TLS and API keys. `environment` has
    * further variables, such as settings.
    */
-  static async start({ nodeCount, isSecure = false, environment = {} }) {
+  static async start({ nodeCount, coordinatorCount = 1, isSecure = false, environment = {} }) {
     for (let attempt = 1; ; attempt++) {
       const cluster = new LocalCluster();
       try {
-        await cluster.#launch(nodeCount, isSecure, environment);
+        await cluster.#launch({ nodeCount, coordinatorCount, isSecure, environment });
         return cluster;
       } catch (error) {
         await cluster.stop();
@@ -53,7 +53,25 @@ export class LocalCluster {
 
   /** Kills a member, such as `node-3` or `coordinator-1`, with SIGKILL. */
   kill(name) {
-    process.kill(this.#members.find((member) => member.name === name).pid, "SIGKILL");
+    this.#signal(name, "SIGKILL");
+  }
+
+  /** Runs `action` while some members hang: they accept connections, and answer nothing. */
+  async whilePaused(names, action) {
+    for (const name of names) {
+      this.#signal(name, "SIGSTOP");
+    }
+    try {
+      return await action();
+    } finally {
+      for (const name of names) {
+        this.#signal(name, "SIGCONT");
+      }
+    }
+  }
+
+  #signal(name, signal) {
+    process.kill(this.#members.find((member) => member.name === name).pid, signal);
   }
 
   /** Returns all nodes' records from one file of the audit log, such as `refusals`. */
@@ -76,13 +94,13 @@ export class LocalCluster {
     await rm(this.#directory, { recursive: true, force: true });
   }
 
-  async #launch(nodeCount, isSecure, environment) {
+  async #launch({ nodeCount, coordinatorCount, isSecure, environment }) {
     this.#directory = await mkdtemp(join(tmpdir(), "docent-"));
     // Linux gives outgoing connections ports from 32768 upwards.
     const basePort = randomInt(10_000, 32_000);
     const flags = [
       `--nodes=${nodeCount}`,
-      "--coordinators=1",
+      `--coordinators=${coordinatorCount}`,
       `--base-port=${basePort}`,
       `--data-dir=${join(this.#directory, "data")}`,
       "--wait-timeout=300",

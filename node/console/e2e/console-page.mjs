@@ -6,10 +6,10 @@ import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import axe from "axe-core";
-import { chromium } from "playwright-core";
+import { chromium, firefox } from "playwright-core";
 
 /** The limit for any one wait. It is generous because the machine may be slow and busy. */
-export const TIMEOUT_MS = 180_000;
+export const TIMEOUT_MS = Number(process.env.DOCENT_BROWSER_TIMEOUT_MS ?? 180_000);
 
 const WIDE = { width: 1360, height: 860 };
 const NARROW = { width: 390, height: 800 };
@@ -20,12 +20,35 @@ const COLOR_RULES = ["color-contrast", "link-in-text-block"];
 /** If set, every inspected view is also saved there as pictures. */
 const SCREENSHOT_DIR = process.env.DOCENT_SCREENSHOTS;
 
+/** If set, the console's files come from this folder instead of the binary, which spares a build of that. */
+const BUNDLE_DIR = process.env.DOCENT_BUNDLE;
+
+function findBrowser(name) {
+  const candidates = process.env.PATH.split(delimiter).map((directory) => join(directory, name));
+  const path = candidates.find(existsSync);
+  assert.ok(path, `${name} is not on the PATH; \`make test-web\` installs it`);
+  return path;
+}
+
+/** Starts Debian's Firefox, which lacks Playwright's patches and is therefore driven by WebDriver BiDi. */
+export function launchFirefox() {
+  return firefox.launch({ channel: "moz-firefox", executablePath: findBrowser("firefox-esr"), timeout: TIMEOUT_MS });
+}
+
 export function launchChromium() {
-  const candidates = process.env.PATH.split(delimiter).map((directory) => join(directory, "chromium"));
-  const executablePath = candidates.find(existsSync);
-  assert.ok(executablePath, "chromium is not on the PATH; `make test-web` installs it");
+  const executablePath = findBrowser("chromium");
   // People's browsers keep the pages that they leave, with everything in their memory. Playwright turns that off.
   return chromium.launch({ executablePath, timeout: TIMEOUT_MS, ignoreDefaultArgs: ["--disable-back-forward-cache"] });
+}
+
+async function serveBundle(context) {
+  await context.route(/\/assets\/[^/]+$/, (route) =>
+    route.fulfill({ path: join(BUNDLE_DIR, "assets", route.request().url().split("/").at(-1)) }),
+  );
+  // The page keeps the node's headers, and with them its content security policy.
+  await context.route(/\/(\?[^/]*)?$/, async (route) =>
+    route.fulfill({ response: await route.fetch(), path: join(BUNDLE_DIR, "index.html") }),
+  );
 }
 
 export class ConsolePage {
@@ -33,6 +56,8 @@ export class ConsolePage {
   page;
   #problems = [];
   #expectedStatuses = new Set();
+  #toleratedPatterns = [];
+  #pendingRequests = new Set();
 
   /** Opens a blank tab that may request only URLs that begin with one of `allowedPrefixes`. */
   static async open(browser, allowedPrefixes, contextOptions = {}) {
@@ -43,6 +68,9 @@ export class ConsolePage {
       ...contextOptions,
     });
     context.setDefaultTimeout(TIMEOUT_MS);
+    if (BUNDLE_DIR !== undefined) {
+      await serveBundle(context);
+    }
     const tab = new ConsolePage();
     tab.page = await context.newPage();
     await tab.#watch(allowedPrefixes);
@@ -87,7 +115,10 @@ export class ConsolePage {
         this.#problems.push(`console error: ${message.text()} (${message.location().url})`);
       }
     });
+    this.page.on("requestfinished", (request) => this.#pendingRequests.delete(request));
+    this.page.on("requestfailed", (request) => this.#pendingRequests.delete(request));
     this.page.on("request", (request) => {
+      this.#pendingRequests.add(request);
       // A blob is a file that the page has made itself.
       if (!["blob:", ...allowedPrefixes].some((prefix) => request.url().startsWith(prefix))) {
         this.#problems.push(`request to ${request.url()}`);
@@ -107,9 +138,18 @@ export class ConsolePage {
     this.#expectedStatuses.delete(status);
   }
 
+  /** Lets the tab have the problems that match `pattern` from now on, because the test provokes them. */
+  tolerate(pattern) {
+    this.#toleratedPatterns.push(pattern);
+  }
+
   /** Fails if anything forbidden has happened since the last call. */
   assertNoProblems() {
-    assert.deepEqual(this.#problems.splice(0), []);
+    const isTolerated = (problem) => this.#toleratedPatterns.some((pattern) => pattern.test(problem));
+    assert.deepEqual(
+      this.#problems.splice(0).filter((problem) => !isTolerated(problem)),
+      [],
+    );
   }
 
   /** Describes the problems so far and the content of the page, to explain a failure in a log. */
@@ -147,6 +187,15 @@ export class ConsolePage {
     await this.page.getByRole("status", { name: "Loading" }).first().waitFor({ state: "detached" });
   }
 
+  /** Waits until the view has been drawn with the responses to all its requests. */
+  async waitUntilQuiet() {
+    do {
+      await this.#waitForFrames();
+      await this.waitUntilLoaded();
+      await this.#waitForFrames();
+    } while (this.#pendingRequests.size > 0);
+  }
+
   /** Checks the current view with axe-core in both themes, and checks that it names no flag and fits on a phone. */
   async inspect(name) {
     await this.waitUntilLoaded();
@@ -167,6 +216,14 @@ export class ConsolePage {
       this.#problems.push(`${name} is ${width} pixels wide on a screen of ${NARROW.width}`);
     }
     await this.#resize(WIDE);
+  }
+
+  /** Returns true if all of an element is within the width of a phone's screen. */
+  async fitsOnPhone(locator) {
+    await this.#resize(NARROW);
+    const { x, width } = await locator.boundingBox();
+    await this.#resize(WIDE);
+    return x + width <= NARROW.width;
   }
 
   /** Returns the number of lines that the text of an element takes on a phone. */
@@ -209,6 +266,10 @@ export class ConsolePage {
   /** Waits for two frames, in which charts adapt to their new width. */
   async #resize(viewport) {
     await this.page.setViewportSize(viewport);
+    await this.#waitForFrames();
+  }
+
+  async #waitForFrames() {
     await this.page.evaluate(() => new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done))));
   }
 }

@@ -6,7 +6,6 @@ import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { describe } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { gzipSync } from "node:zlib";
 import { DocentClient } from "../../../clients/typescript/dist/node.js";
 import { LocalCluster } from "../../../clients/typescript/scripts/local-cluster.mjs";
@@ -14,7 +13,7 @@ import { ConsolePage, launchChromium, TIMEOUT_MS } from "./console-page.mjs";
 import { findOrGenerateMovieLens } from "./movielens.mjs";
 import { generateOrders } from "./orders.mjs";
 import { startPictureHost, startProxy } from "./servers.mjs";
-import { setUpSuite, stepsIn } from "./suite.mjs";
+import { eventually, setUpSuite, stepsIn } from "./suite.mjs";
 
 const VIEWS = ["Overview", "Data", "Models", "Scenarios", "Playground", "Experiments", "Cluster", "API keys"];
 const MARKUP_TITLE = '<img src=x onerror="alert(1)"><b>Bold</b> & co';
@@ -39,21 +38,6 @@ async function openTab(allowedPrefixes) {
 async function closeTabAndCluster() {
   await browser?.close();
   await cluster?.stop();
-}
-
-/** Repeats `attempt` until it no longer throws, and returns its result. */
-async function eventually(attempt) {
-  const deadlineMs = Date.now() + TIMEOUT_MS;
-  for (;;) {
-    try {
-      return await attempt();
-    } catch (error) {
-      if (Date.now() > deadlineMs) {
-        throw error;
-      }
-      await sleep(250);
-    }
-  }
 }
 
 const button = (name, scope = page) => scope.getByRole("button", { name, exact: true });

@@ -245,6 +245,30 @@ describe("a shop's tables", () => {
     await page.getByText("of the shop’s 206.00").waitFor();
   });
 
+  step("imports on the first click after an option was typed, and leaves a guessed column out", async () => {
+    const file = await choose("days.csv", "user_id,item_id,type,date,amount\nola,tea,view,03/04/2024,7\n");
+    await file.getByLabel("Value", { exact: true }).selectOption({ label: "No column" });
+    await file.getByText("More options").click();
+    await file.getByLabel("Format of dates").fill("%m/%d/%Y");
+    await file.getByLabel("Format of dates").press("Enter");
+    await file.getByRole("row", { name: /ola tea view – Mar 4, 2024/ }).waitFor();
+    await file.getByLabel("Format of dates").fill("%d/%m/%Y");
+    await button("Import 1 file").click();
+    await page.getByText("Imported 1 file", { exact: true }).waitFor();
+    const [event] = (await client.users.events("ola")).events;
+    assert.deepEqual([new Date(event.timestamp).toISOString(), event.value], ["2024-04-03T00:00:00.000Z", undefined]);
+  });
+
+  step("does not ask for a catalog that was dropped with its orders, whose preview has no internal keys", async () => {
+    const file = await choose("june.csv", `${ORDER_HEADER},updated_at\n9001,pia,pot,1,8,EUR,Completed,${time},${time}`);
+    await file.getByText("Most products will have no title").waitFor();
+    assert.doesNotMatch(await file.innerText(), /docent\./);
+    await writeFile(join(scratchDir, "pots.csv"), "item_id,title,categories\npot,Pot,Kitchen\n");
+    await region("Drop files here").locator("input").setInputFiles(join(scratchDir, "pots.csv"));
+    await file.getByText("The file of items is imported first").waitFor();
+    assert.equal(await file.getByText("Most products will have no title").count(), 0);
+  });
+
   step("imports each sheet of a workbook, as the command line does", async () => {
     const products = [["Spring range"], [], ["item_id", "title", "price"], ["tea", "Tea", 1.299], ["jam", "Jam", 12.5]];
     const views = [

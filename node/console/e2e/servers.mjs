@@ -1,25 +1,38 @@
 // The servers that stand beside a cluster in the test: a reverse proxy and a host of item pictures.
 
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:http";
-import { request as requestOverTls } from "node:https";
+import { Agent, createServer as createTlsServer, request as requestOverTls } from "node:https";
 
 const PICTURE = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 8 8" width="80" height="80">
   <path fill="#3d55d6" d="M0 0h8v8H0z"/><circle cx="4" cy="4" r="2" fill="#f2a54a"/></svg>`;
 
+/** Returns a new key and its self-signed certificate, in one text. */
+function createCertificate() {
+  const key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", "-"];
+  return execFileSync("openssl", ["req", "-x509", ...key, "-subj", "/CN=localhost"], { stdio: "pipe" });
+}
+
 /** Starts a server on loopback. Returns its origin. */
-export async function listen(handler) {
-  const server = createServer(handler).listen(0, "127.0.0.1");
+export async function listen(handler, { hasTls = false } = {}) {
+  const pem = hasTls ? createCertificate() : undefined;
+  const server = hasTls ? createTlsServer({ key: pem, cert: pem }, handler) : createServer(handler);
+  server.listen(0, "127.0.0.1");
   // The server must not keep the test's process alive.
   server.unref();
   await once(server, "listening");
-  return `http://127.0.0.1:${server.address().port}`;
+  return `${hasTls ? "https" : "http"}://127.0.0.1:${server.address().port}`;
 }
 
-/** Serves a secure cluster's nodes in turn under `prefix`, which begins and ends with a slash. Returns the full URL. */
-export async function startProxy(cluster, prefix) {
+/**
+ * Serves a secure cluster's nodes in turn under `prefix`, which begins and ends with a slash. Returns the full URL.
+ * `policy` is a content security policy that applies beside the node's own.
+ */
+export async function startProxy(cluster, prefix, { hasTls = false, policy } = {}) {
+  const agent = new Agent({ ca: cluster.caCertificate });
   let requestCount = 0;
-  const origin = await listen((request, response) => {
+  function forward(request, response) {
     if (!request.url.startsWith(prefix)) {
       response.writeHead(404).end();
       return;
@@ -33,14 +46,16 @@ export async function startProxy(cluster, prefix) {
       method: request.method,
       path: request.url.slice(prefix.length - 1),
       headers: { ...request.headers, host: upstream.host },
-      ca: cluster.caCertificate,
-      agent: false,
+      agent,
     });
-    forwarded.on("response", (answer) => answer.pipe(response.writeHead(answer.statusCode, answer.headers)));
+    forwarded.on("response", (answer) => {
+      const policies = [answer.headers["content-security-policy"], policy].filter(Boolean);
+      answer.pipe(response.writeHead(answer.statusCode, { ...answer.headers, "content-security-policy": policies }));
+    });
     forwarded.on("error", () => response.destroy());
     request.pipe(forwarded);
-  });
-  return origin + prefix;
+  }
+  return (await listen(forward, { hasTls })) + prefix;
 }
 
 /** Serves one picture at every path. Returns the origin. */

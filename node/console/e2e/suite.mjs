@@ -2,6 +2,7 @@
 
 import { after, before, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { TIMEOUT_MS } from "./console-page.mjs";
 
 /** Playwright sets no limit on a script that it evaluates in a page, so a step has one of its own. */
 const STEP_TIMEOUT_MS = 600_000;
@@ -38,7 +39,22 @@ export function stepsIn(currentTab) {
   };
 }
 
-async function failAfterTimeout() {
+export async function failAfterTimeout() {
   await sleep(STEP_TIMEOUT_MS, undefined, { ref: false });
   throw new Error(`the step has not finished after ${STEP_TIMEOUT_MS / 1000} s`);
+}
+
+/** Repeats `attempt` until it no longer throws, and returns its result. */
+export async function eventually(attempt) {
+  const deadlineMs = Date.now() + TIMEOUT_MS;
+  for (;;) {
+    try {
+      return await attempt();
+    } catch (error) {
+      if (Date.now() > deadlineMs) {
+        throw error;
+      }
+      await sleep(250);
+    }
+  }
 }

@@ -2594,6 +2594,8 @@ export interface components {
       key?: components["schemas"]["CallerKey"] | null;
       /** @description Names of the operations that these roles allow, such as `start_training`. */
       operations: string[];
+      /** @description Addresses for clients, `host:port`, of up to three other nodes that are up. They serve the same console. */
+      other_nodes?: string[];
       person?: components["schemas"]["CallerPerson"] | null;
       /** @description Names of the caller's roles. `admin` includes all others. */
       roles: string[];

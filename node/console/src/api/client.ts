@@ -9,11 +9,15 @@ import { fetchWithToken } from "./tokens";
 export const API_URL = new URL(".", location.href);
 
 // A view shows an outage at once, and its next poll is the retry.
-export const client = new DocentClient({
+const CLIENT_OPTIONS = {
   nodes: API_URL,
   apiKey: () => session.get().apiKey,
   fetch: fetchWithToken,
-  collection: NAMED_COLLECTION,
   timeoutMs: 15_000,
   maxAttempts: 1,
-});
+};
+
+export const client = new DocentClient({ ...CLIENT_OPTIONS, collection: NAMED_COLLECTION });
+
+/** Names no collection, whichever the page shows. */
+export const clusterClient = new DocentClient(CLIENT_OPTIONS);

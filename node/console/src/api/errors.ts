@@ -56,3 +56,14 @@ export function describeError(error: Error): ErrorDescription {
       return { title: "The request failed", detail };
   }
 }
+
+/** Describes the failure of a call that changes something. */
+export function describeFailedChange(error: Error): ErrorDescription {
+  const { title, detail } = describeError(error);
+  // The server's own messages say so already.
+  const mayBeApplied = isOutcomeUnknown(error) && !(error instanceof ApiError);
+  return {
+    title,
+    detail: mayBeApplied ? `${detail} The change may have been made, so check before you repeat it.` : detail,
+  };
+}

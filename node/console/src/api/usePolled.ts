@@ -2,9 +2,12 @@
 
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { useRef } from "react";
-import { errorStatus } from "./errors";
+import { errorStatus, isPassing } from "./errors";
 
-/** The latest result of a repeated call. If the last call failed, it has both the earlier data and the error. */
+/**
+ * The latest result of a repeated call. If the last call failed, it has both the earlier data and the error, unless
+ * the error says that the data is gone.
+ */
 export interface Polled<T> {
   data: T | undefined;
   error: Error | undefined;
@@ -23,9 +26,14 @@ export interface PollOptions {
   isEnabled?: boolean;
   /** Whether the previous key's data stays until the new key's arrives, as suits a search box. Default: false. */
   keepsPreviousData?: boolean;
+  /** Whether the data stays in memory once nothing shows it, so that it can be shown again at once. Default: true. */
+  isKeptWhileHidden?: boolean;
 }
 
-const READ_ONCE = { refetchInterval: false, staleTime: "static", gcTime: 0 } as const;
+const READ_ONCE = { refetchOnWindowFocus: false, staleTime: "static", gcTime: 0 } as const;
+
+/** A call that is not polled is repeated at this interval while an outage makes it fail. */
+const RETRY_INTERVAL_MS = 5000;
 
 /**
  * Calls `load` now and then at an interval, except while the tab is hidden. Components with equal keys share one call,
@@ -34,16 +42,17 @@ const READ_ONCE = { refetchInterval: false, staleTime: "static", gcTime: 0 } as 
 export function usePolled<T>(
   key: readonly unknown[],
   load: (signal: AbortSignal) => Promise<T>,
-  { intervalMs = 5000, isReadOnce = false, isEnabled = true, keepsPreviousData = false }: PollOptions = {},
+  options: PollOptions = {},
 ): Polled<T> {
+  const { intervalMs = 5000, isReadOnce = false, isEnabled = true, keepsPreviousData = false } = options;
   const query = useQuery({
     queryKey: key,
     queryFn: ({ signal }) => load(signal),
     enabled: isEnabled,
-    // The cluster audits every refusal, and a key's roles never change, so a refused call is not repeated.
-    refetchInterval: ({ state }) => (isRefusal(state.error) ? false : intervalMs),
+    refetchInterval: ({ state }) => chooseInterval(state.error, isReadOnce ? false : intervalMs),
     refetchOnWindowFocus: ({ state }) => intervalMs !== false && !isRefusal(state.error),
     placeholderData: keepsPreviousData ? keepPreviousData : undefined,
+    ...(options.isKeptWhileHidden === false && { gcTime: 0 }),
     ...(isReadOnce && READ_ONCE),
   });
 
@@ -55,12 +64,20 @@ export function usePolled<T>(
   }
 
   return {
-    data: query.data,
+    data: errorStatus(lastError.current) === 404 ? undefined : query.data,
     error: lastError.current,
     updatedMs: query.dataUpdatedAt === 0 ? undefined : query.dataUpdatedAt,
     isFetching: query.isFetching,
     refresh: () => void query.refetch(),
   };
+}
+
+function chooseInterval(error: Error | null, intervalMs: number | false): number | false {
+  // The cluster audits every refusal, and a key's roles never change, so a refused call is not repeated.
+  if (isRefusal(error)) {
+    return false;
+  }
+  return intervalMs === false && isPassing(error ?? undefined) ? RETRY_INTERVAL_MS : intervalMs;
 }
 
 function isRefusal(error: Error | null): boolean {

@@ -1,15 +1,15 @@
 // Shows an item of which only the id is known. It stays an id if the viewer may not read items.
 
-import { client } from "@/api/client";
 import { errorStatus } from "@/api/errors";
 import { useIsAllowed } from "@/api/queries";
 import { usePolled } from "@/api/usePolled";
 import { Badge } from "@/ui";
 import { ItemLink } from "./ItemLink";
 import { ItemPicture } from "./ItemPicture";
+import { fetchItem } from "./useItem";
 
 function useItem(id: string) {
-  return usePolled(["item-summary", id], (signal) => client.items.get(id, { signal }), {
+  return usePolled(["item-summary", id], (signal) => fetchItem(id, signal), {
     isReadOnce: true,
     isEnabled: useIsAllowed("get_item"),
   });

@@ -1,12 +1,27 @@
 // Looks up an item of which a view knows only the id.
 
-import type { Item } from "@docent/client";
+import { ApiError, type Item } from "@docent/client";
 import { client } from "@/api/client";
 import { useIsAllowed } from "@/api/queries";
 import { usePolled } from "@/api/usePolled";
 
+const MAX_LISTED_ITEMS = 1000;
+
+/** Reads an item. Browsers remove the ids `.` and `..` from a path, so these are looked for in the listing. */
+export async function fetchItem(id: string, signal?: AbortSignal): Promise<Item> {
+  if (id !== "." && id !== "..") {
+    return client.items.get(id, { signal });
+  }
+  const { items } = await client.items.list({ prefix: id, limit: MAX_LISTED_ITEMS }, { signal });
+  const item = items.find(({ item_id }) => item_id === id);
+  if (item === undefined) {
+    throw new ApiError(404, { kind: "not_found", message: `there is no item ${id}` });
+  }
+  return item;
+}
+
 /** Returns undefined until the item is read, and for good if it is deleted or the viewer may not read the catalog. */
 export function useItem(id: string): Item | undefined {
   const isEnabled = useIsAllowed("get_item");
-  return usePolled(["item", id], (signal) => client.items.get(id, { signal }), { intervalMs: false, isEnabled }).data;
+  return usePolled(["item", id], (signal) => fetchItem(id, signal), { intervalMs: false, isEnabled }).data;
 }

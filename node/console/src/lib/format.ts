@@ -8,6 +8,7 @@ const countFormat = new Intl.NumberFormat(LOCALE, { maximumFractionDigits: 0 });
 const compactFormat = new Intl.NumberFormat(LOCALE, { notation: "compact", maximumSignificantDigits: 3 });
 const amountFormat = new Intl.NumberFormat(LOCALE, { minimumFractionDigits: 2, maximumFractionDigits: 2 });
 const timeFormat = new Intl.DateTimeFormat(LOCALE, { dateStyle: "medium", timeStyle: "short", hourCycle: "h23" });
+const dayFormat = new Intl.DateTimeFormat(LOCALE, { dateStyle: "medium", timeZone: "UTC" });
 const listFormat = new Intl.ListFormat("en-GB");
 
 /** Formats a whole number, as in "12,345". */
@@ -87,6 +88,11 @@ export function formatRelativeTime(timeMs: number, nowMs: number): string {
 export function formatTime(timeMs: number): string {
   const time = new Date(timeMs);
   return Number.isNaN(time.getTime()) ? NO_VALUE : timeFormat.format(time);
+}
+
+/** Formats the day of a time in UTC, as in "Mar 1, 2026". */
+export function formatDay(timeMs: number): string {
+  return dayFormat.format(timeMs);
 }
 
 /** Joins a count and a noun, as in "1 shard" or "1,200 shards". */

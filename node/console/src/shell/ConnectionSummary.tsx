@@ -1,14 +1,15 @@
 // Says which node the console is connected to, and as whom.
 
 import { API_URL } from "@/api/client";
-import { useCaller } from "@/api/queries";
+import { useCaller, useConnection } from "@/api/queries";
 
 export function ConnectionSummary() {
-  const { data: caller, error } = useCaller();
+  const caller = useCaller().data;
+  const isDown = useConnection() === "down";
   return (
-    <div className="connection" data-tone={error ? "danger" : "good"}>
+    <div className="connection" data-tone={isDown ? "danger" : "good"}>
       <span className="dot" />
-      <strong>{error ? "Disconnected" : "Connected"}</strong>
+      <strong>{isDown ? "Disconnected" : "Connected"}</strong>
       <span className="muted truncate" title={API_URL.href}>
         {API_URL.host}
       </span>

@@ -1,23 +1,32 @@
 // Says on every view when what it shows may be out of date, and what still works.
 
-import { useCaller, useOverview } from "@/api/queries";
+import { describeError } from "@/api/errors";
+import { useCaller, useConnection, useOverview } from "@/api/queries";
 import { areCoordinatorsUnreachable } from "@/lib/health";
+import { useRoute } from "@/lib/navigation";
 import { Notice, RelativeTime } from "@/ui";
 
 const OVERVIEW_INTERVAL_MS = 5000;
 
 export function OutageBanner() {
   const caller = useCaller();
+  const connection = useConnection();
   const { data: overview, updatedMs = 0 } = useOverview(OVERVIEW_INTERVAL_MS);
 
-  if (caller.error !== undefined) {
-    const otherNodes =
-      overview?.cluster.nodes.filter((node) => node.id !== overview.cluster.node && node.is_alive) ?? [];
-    const otherAddresses = otherNodes.slice(0, 3).map((node) => node.query_addr);
+  if (connection === "down") {
     return (
       <Notice tone="danger" title="The node that serves this page does not answer">
         You see what it last reported, and the console keeps trying.
-        {otherAddresses.length > 0 && ` Other nodes serve the same console: ${otherAddresses.join(", ")}.`}
+        <OtherNodeLinks addresses={caller.data?.other_nodes ?? []} />
+      </Notice>
+    );
+  }
+
+  if (caller.error !== undefined) {
+    const { title, detail } = describeError(caller.error);
+    return (
+      <Notice tone="warning" title={title}>
+        {detail} You see earlier figures, and the console keeps trying.
       </Notice>
     );
   }
@@ -38,4 +47,22 @@ export function OutageBanner() {
     );
   }
   return null;
+}
+
+function OtherNodeLinks({ addresses }: { addresses: string[] }) {
+  // The links follow the route.
+  useRoute();
+  if (addresses.length === 0) {
+    return null;
+  }
+  return (
+    <div className="row">
+      Other nodes serve the same console:
+      {addresses.map((address) => (
+        <a key={address} href={`${location.protocol}//${address}/${location.search}${location.hash}`}>
+          {address}
+        </a>
+      ))}
+    </div>
+  );
 }

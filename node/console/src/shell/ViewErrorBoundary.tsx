@@ -1,7 +1,9 @@
 // Keeps the navigation usable when a view fails to load or to render.
 
 import { CircleAlert } from "lucide-react";
-import { Component, type ReactNode } from "react";
+import { Component, type ReactNode, useEffect, useEffectEvent, useRef } from "react";
+import { useCaller, useConnection } from "@/api/queries";
+import { reloadKeepingForms } from "@/lib/reload";
 import { Button, Card, EmptyState, Page } from "@/ui";
 
 export class ViewErrorBoundary extends Component<{ children: ReactNode }, { error?: Error }> {
@@ -12,18 +14,35 @@ export class ViewErrorBoundary extends Component<{ children: ReactNode }, { erro
   }
 
   override render() {
-    if (this.state.error === undefined) {
-      return this.props.children;
-    }
-    const reloadButton = <Button onClick={() => location.reload()}>Reload</Button>;
-    return (
-      <Page title="This page could not be shown">
-        <Card>
-          <EmptyState icon={CircleAlert} tone="danger" title={this.state.error.message} action={reloadButton}>
-            The node may be down, or it may have been upgraded since you opened the console.
-          </EmptyState>
-        </Card>
-      </Page>
-    );
+    return this.state.error === undefined ? this.props.children : <FailedView error={this.state.error} />;
   }
+}
+
+/** A browser does not ask again for a script that it could not load, so the page is reloaded once the node is back. */
+function FailedView({ error }: { error: Error }) {
+  const connection = useConnection();
+  const checkConnection = useEffectEvent(useCaller().refresh);
+  const hasBeenDown = useRef(false);
+
+  useEffect(() => checkConnection(), []);
+  useEffect(() => {
+    if (connection === "down") {
+      hasBeenDown.current = true;
+    } else if (connection === "up" && hasBeenDown.current) {
+      reloadKeepingForms();
+    }
+  }, [connection]);
+
+  const reloadButton = <Button onClick={reloadKeepingForms}>Reload</Button>;
+  return (
+    <Page title="This page could not be shown">
+      <Card>
+        <EmptyState icon={CircleAlert} tone="danger" title={error.message} action={reloadButton}>
+          {connection === "down"
+            ? "It is loaded again once the node answers."
+            : "The node may have been upgraded since you opened the console."}
+        </EmptyState>
+      </Card>
+    </Page>
+  );
 }

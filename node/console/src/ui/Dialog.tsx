@@ -52,13 +52,19 @@ interface ActionDialogProps extends DialogProps {
   onConfirm(): Promise<string | void>;
 }
 
-/** A confirmation or a form. It closes when its action succeeds, and otherwise shows the error. */
+/**
+ * A confirmation or a form. It closes when its action succeeds, and otherwise shows the error. If the viewer closes
+ * it earlier, the action goes on, and a toast reports the outcome.
+ */
 export function ActionDialog(props: ActionDialogProps) {
   const { confirmLabel, dismissLabel = "Cancel", isDangerous, isConfirmDisabled, onConfirm, onClose } = props;
-  const action = useAction(onConfirm, { onSuccess: finish });
+  const action = useAction(onConfirm, { name: confirmLabel, onSuccess: finish });
 
-  function finish(message: string | void) {
-    onClose();
+  function finish(message: string | void, isShown: boolean) {
+    // By now, `onClose` could close another dialog.
+    if (isShown) {
+      onClose();
+    }
     if (message) {
       showToast(message);
     }
@@ -74,7 +80,7 @@ export function ActionDialog(props: ActionDialogProps) {
       <form className="stack" onSubmit={submit}>
         {props.children}
         <div className="dialog-footer stack">
-          {action.error && <ErrorNotice error={action.error} />}
+          {action.error && <ErrorNotice error={action.error} isChange />}
           <div className="row end">
             <Button onClick={onClose}>{dismissLabel}</Button>
             <Button

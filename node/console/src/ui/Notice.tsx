@@ -2,7 +2,7 @@
 
 import { CircleAlert, CircleCheck, Info, type LucideIcon, TriangleAlert } from "lucide-react";
 import type { ReactNode } from "react";
-import { describeError } from "@/api/errors";
+import { describeError, describeFailedChange } from "@/api/errors";
 import type { Tone } from "./tone";
 
 export const TONE_ICONS: Record<Tone, LucideIcon> = {
@@ -35,8 +35,9 @@ export function Notice({ tone = "accent", title, action, children }: NoticeProps
   );
 }
 
-export function ErrorNotice({ error }: { error: Error }) {
-  const { title, detail } = describeError(error);
+/** `isChange` says that the failed call would have changed something. */
+export function ErrorNotice({ error, isChange = false }: { error: Error; isChange?: boolean }) {
+  const { title, detail } = isChange ? describeFailedChange(error) : describeError(error);
   return (
     <Notice tone="danger" title={title}>
       {detail}

@@ -2,7 +2,7 @@
 
 import { X } from "lucide-react";
 import { useEffect, useRef } from "react";
-import { describeError } from "@/api/errors";
+import { describeFailedChange, isOutcomeUnknown } from "@/api/errors";
 import { createStore, useStore } from "@/lib/store";
 import { IconButton } from "./Button";
 import { TONE_ICONS } from "./Notice";
@@ -29,9 +29,11 @@ export function showToast(message: string, tone: Tone = "good"): void {
   }
 }
 
-export function showErrorToast(error: Error): void {
-  const { title, detail } = describeError(error);
-  showToast(`${title}. ${detail}`, "danger");
+/** `actionName` says what has failed, if the viewer may no longer have that in view. */
+export function showErrorToast(error: Error, actionName?: string): void {
+  const { title, detail } = describeFailedChange(error);
+  const outcome = isOutcomeUnknown(error) ? "was not confirmed" : "failed";
+  showToast(`${actionName === undefined ? "" : `“${actionName}” ${outcome}. `}${title}. ${detail}`, "danger");
 }
 
 function dismissToast(id: number): void {

@@ -6,7 +6,11 @@ import { Card, type Column, LinkButton, ProgressBar, Table } from "@/ui";
 import { describeMove, describeMoveStatus, describeSplit, describeSplitStatus } from "./placementText";
 
 const COLUMNS: Column<Shard>[] = [
-  { header: "Change", cell: ({ move, split }) => (move ? describeMove(move) : split && describeSplit(split)) },
+  {
+    header: "Change",
+    cell: (shard) =>
+      shard.move ? describeMove(shard.move, [shard]) : shard.split && describeSplit(shard.split, [shard]),
+  },
   { header: "Status", cell: (shard) => <ChangeStatus shard={shard} /> },
   {
     header: "Actions",

@@ -2,6 +2,7 @@
 
 import type { ChangePlacementResponse } from "@docent/client";
 import { client } from "@/api/client";
+import { useOverview } from "@/api/queries";
 import { usePolled } from "@/api/usePolled";
 import { ActionDialog, ApiText, ErrorNotice, LoadingState, Notice } from "@/ui";
 import type { PlacementAction } from "./placementActions";
@@ -37,7 +38,9 @@ export function PlacementDialog({ action, onClose }: { action: PlacementAction; 
 }
 
 function Plan({ plan }: { plan: ChangePlacementResponse }) {
-  const steps = [...plan.moves.map(describeMove), ...plan.splits.map(describeSplit)];
+  const shards = useOverview().data?.cluster.shards ?? [];
+  const moves = plan.moves.map((move) => describeMove(move, shards));
+  const steps = [...moves, ...plan.splits.map((split) => describeSplit(split, shards))];
   return (
     <>
       {steps.length > 0 && (

@@ -14,7 +14,7 @@ import { Button, type Choice, type Column, Dialog, Facts, Notice, SelectField, T
 import { ConditionBadge } from "./ConditionBadge";
 import { cancelChange, moveReplica, type PlacementAction, splitShard } from "./placementActions";
 import { PlacementDialog } from "./PlacementDialog";
-import { describeMove, describeMoveStatus, describeSplit, describeSplitStatus } from "./placementText";
+import { describeMove, describeMoveStatus, describeSplit, describeSplitStatus, nameShard } from "./placementText";
 import { ProblemNotices } from "./problems/ProblemNotices";
 
 export function ShardDialog({ shard, overview, onClose }: { shard: Shard; overview: Overview; onClose(): void }) {
@@ -27,9 +27,9 @@ export function ShardDialog({ shard, overview, onClose }: { shard: Shard; overvi
   const { id, move, split } = shard;
   const conditions = nodeConditions(overview);
   const isChanging = move != null || split != null;
-  const mainAction = isChanging ? cancelChange(id, split ? "split" : "move") : splitShard(id);
+  const mainAction = isChanging ? cancelChange(shard, split ? "split" : "move") : splitShard(shard);
   return (
-    <Dialog title={`Shard ${id}`} onClose={onClose}>
+    <Dialog title={`Shard ${nameShard(shard)}`} onClose={onClose}>
       <Facts
         facts={[
           { label: "State", value: <ConditionBadge condition={shardCondition(shard, conditions)} /> },
@@ -38,8 +38,8 @@ export function ShardDialog({ shard, overview, onClose }: { shard: Shard; overvi
         ]}
       />
       <ReplicaTable shard={shard} conditions={conditions} />
-      {move && <Notice title={describeMove(move)}>{describeMoveStatus(move)}.</Notice>}
-      {split && <Notice title={describeSplit(split)}>{describeSplitStatus(split)}.</Notice>}
+      {move && <Notice title={describeMove(move, [shard])}>{describeMoveStatus(move)}.</Notice>}
+      {split && <Notice title={describeSplit(split, [shard])}>{describeSplitStatus(split)}.</Notice>}
       <ProblemNotices problems={overview.cluster.problems.filter((problem) => problem.shard === id)} />
       <fieldset className="stack" disabled={!mayChangePlacement || areCoordinatorsUnreachable(overview)}>
         {!isChanging && <MoveForm shard={shard} conditions={conditions} onChoose={setChosenAction} />}
@@ -88,7 +88,7 @@ function MoveForm({ shard, conditions, onChoose }: MoveFormProps) {
     <div className="move-form">
       <SelectField label="Move from" value={source} choices={shard.nodes.map(nodeChoice)} onChange={setChosenSource} />
       <SelectField label="To" value={target} choices={targets.map(nodeChoice)} onChange={setChosenTarget} />
-      <Button onClick={() => onChoose(moveReplica(shard.id, Number(source), Number(target)))}>Move…</Button>
+      <Button onClick={() => onChoose(moveReplica(shard, Number(source), Number(target)))}>Move…</Button>
     </div>
   );
 }

@@ -1,6 +1,7 @@
 // The changes of the placement that the console offers, each with the words that ask for its confirmation.
 
-import type { ChangePlacementRequest } from "@docent/client";
+import type { ChangePlacementRequest, Shard } from "@docent/client";
+import { nameShard } from "./placementText";
 
 export interface PlacementAction {
   request: ChangePlacementRequest;
@@ -40,31 +41,31 @@ export function removeNode(node: number): PlacementAction {
   };
 }
 
-export function moveReplica(shard: string, from: number, to: number): PlacementAction {
+export function moveReplica(shard: Shard, from: number, to: number): PlacementAction {
   return {
-    request: { action: "move", shard, from, to },
-    label: `Move a replica of ${shard}`,
+    request: { action: "move", shard: shard.id, from, to },
+    label: `Move a replica of ${nameShard(shard)}`,
     consequence: "The old replica is deleted once the new one has caught up.",
-    successMessage: `${shard} is moving to node ${to}.`,
+    successMessage: `${nameShard(shard)} is moving to node ${to}.`,
   };
 }
 
-export function splitShard(shard: string): PlacementAction {
+export function splitShard(shard: Shard): PlacementAction {
   return {
-    request: { action: "split", shard },
-    label: `Split ${shard}`,
+    request: { action: "split", shard: shard.id },
+    label: `Split ${nameShard(shard)}`,
     consequence:
       "Two new shards replace it. Until then its nodes hold its data twice. A finished split cannot be undone.",
-    successMessage: `${shard} is being split.`,
+    successMessage: `${nameShard(shard)} is being split.`,
     isIrreversible: true,
   };
 }
 
-export function cancelChange(shard: string, change: "move" | "split"): PlacementAction {
+export function cancelChange(shard: Shard, change: "move" | "split"): PlacementAction {
   return {
-    request: { action: "cancel", shard },
-    label: `Cancel the ${change} of ${shard}`,
+    request: { action: "cancel", shard: shard.id },
+    label: `Cancel the ${change} of ${nameShard(shard)}`,
     consequence: "The shard stays as it is, and what has been copied is deleted.",
-    successMessage: `The ${change} of ${shard} is being cancelled.`,
+    successMessage: `The ${change} of ${nameShard(shard)} is being cancelled.`,
   };
 }

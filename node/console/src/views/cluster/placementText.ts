@@ -1,6 +1,6 @@
 // Describes replica moves and shard splits in words.
 
-import type { ReplicaMove, ShardSplit } from "@docent/client";
+import type { ReplicaMove, Shard, ShardSplit } from "@docent/client";
 import { formatList } from "@/lib/format";
 
 const MOVE_CAUSES: Record<ReplicaMove["cause"], string> = {
@@ -19,7 +19,18 @@ const SPLIT_STEPS: Record<ShardSplit["step"], string> = {
   cancelling: "Being cancelled",
 };
 
-export function describeMove({ shard, from, to }: ReplicaMove): string {
+/** Names a shard with its collection, which it has once the cluster has several, as in "users/0@5 of shop". */
+export function nameShard({ id, collection }: Pick<Shard, "id" | "collection">): string {
+  return collection == null ? id : `${id} of ${collection}`;
+}
+
+function nameShardAmong(shards: Shard[], id: string): string {
+  return nameShard(shards.find((shard) => shard.id === id) ?? { id });
+}
+
+/** `shards` are those whose collections are known. */
+export function describeMove({ shard: id, from, to }: ReplicaMove, shards: Shard[]): string {
+  const shard = nameShardAmong(shards, id);
   return from == null ? `${shard} gains a replica on node ${to}` : `${shard} moves from node ${from} to node ${to}`;
 }
 
@@ -27,8 +38,8 @@ export function describeMoveStatus(move: ReplicaMove): string {
   return move.is_cancelled ? "Being cancelled" : MOVE_CAUSES[move.cause];
 }
 
-export function describeSplit({ shard, children }: ShardSplit): string {
-  return `${shard} splits into ${formatList(children.map((child) => child.id))}`;
+export function describeSplit({ shard, children }: ShardSplit, shards: Shard[]): string {
+  return `${nameShardAmong(shards, shard)} splits into ${formatList(children.map((child) => child.id))}`;
 }
 
 export function describeSplitStatus(split: ShardSplit): string {

@@ -1,27 +1,41 @@
 // The Data view: imports, the catalog, users, data quality and the schema, each on its own tab.
 
 import "./data.css";
+import { useCaller } from "@/api/queries";
 import { useRoute } from "@/lib/navigation";
 import { hrefTo } from "@/lib/route";
-import { Page, Tabs } from "@/ui";
+import { Page, Permitted, Tabs } from "@/ui";
 import { ImportTab } from "./import/ImportTab";
-import { ItemPage } from "./ItemPage";
+import { ItemPage } from "./item/ItemPage";
 import { ItemsTab } from "./ItemsTab";
 import { QualityTab } from "./QualityTab";
 import { SchemaTab } from "./SchemaTab";
-import { UserPage } from "./UserPage";
+import { UserPage } from "./user/UserPage";
 import { UsersTab } from "./UsersTab";
 
 const TABS = [
-  { segment: "import", label: "Import", component: ImportTab },
-  { segment: "items", label: "Items", component: ItemsTab },
-  { segment: "users", label: "Users", component: UsersTab },
-  { segment: "quality", label: "Quality", component: QualityTab },
-  { segment: "schema", label: "Schema", component: SchemaTab },
+  {
+    segment: "import",
+    label: "Import",
+    component: ImportTab,
+    operation: "list_imports",
+    roles: "ingest, catalog or operate",
+  },
+  { segment: "items", label: "Items", component: ItemsTab, operation: "list_items", roles: "catalog" },
+  { segment: "users", label: "Users", component: UsersTab, operation: "list_users", roles: "personal-data" },
+  {
+    segment: "quality",
+    label: "Quality",
+    component: QualityTab,
+    operation: "get_data_quality",
+    roles: "train or operate",
+  },
+  { segment: "schema", label: "Schema", component: SchemaTab, operation: "get_schema", roles: "catalog or operate" },
 ] as const;
 
 export default function DataView() {
   const [, segment, id] = useRoute().segments;
+  const operations = useCaller().data?.operations ?? [];
   if (segment === "items" && id !== undefined) {
     return <ItemPage key={id} id={id} />;
   }
@@ -29,7 +43,8 @@ export default function DataView() {
     return <UserPage key={id} id={id} />;
   }
 
-  const currentTab = TABS.find((tab) => tab.segment === segment) ?? TABS[0];
+  const defaultTab = TABS.find((tab) => operations.includes(tab.operation)) ?? TABS[0];
+  const currentTab = TABS.find((tab) => tab.segment === segment) ?? defaultTab;
   const links = TABS.map((tab) => ({
     label: tab.label,
     href: hrefTo(["data", tab.segment]),
@@ -38,7 +53,9 @@ export default function DataView() {
   return (
     <Page title="Data" description="The events, items and users that Docent learns from.">
       <Tabs label="Data" tabs={links} />
-      <currentTab.component />
+      <Permitted operation={currentTab.operation} roles={currentTab.roles}>
+        <currentTab.component />
+      </Permitted>
     </Page>
   );
 }

@@ -2,15 +2,17 @@
 
 import type { Item } from "@docent/client";
 import { ChevronLeft, ChevronRight, Package, SearchX } from "lucide-react";
-import { useState } from "react";
 import { client } from "@/api/client";
+import { session } from "@/api/session";
 import { type Polled, usePolled } from "@/api/usePolled";
 import { ItemLink } from "@/catalog/ItemLink";
 import { BlockedPicturesHint, ItemPicture } from "@/catalog/ItemPicture";
 import { findPictureUrl } from "@/catalog/pictures";
 import { useItemSearch } from "@/catalog/useItemSearch";
 import { formatCount, NO_VALUE } from "@/lib/format";
+import { createKeptStore } from "@/lib/reload";
 import { hrefTo } from "@/lib/route";
+import { useStore } from "@/lib/store";
 import { useDebounced } from "@/lib/useDebounced";
 import {
   Age,
@@ -25,17 +27,23 @@ import {
   Table,
   TextField,
 } from "@/ui";
-import { ItemStatusBadge } from "./ItemStatus";
+import { ItemStatusBadge } from "./item/ItemStatus";
 
 const PAGE_SIZE = 20;
 const MAX_MATCHES = 100;
 
+/** `cursors` has the cursor of every page after the first that was opened. */
+const FIRST_PAGE = { typedText: "", cursors: [] as string[] };
+
+/** The search and the page outlive the tab, so that a look at an item does not lose them. */
+const catalogPosition = createKeptStore("catalogPosition", FIRST_PAGE);
+session.subscribe(() => catalogPosition.set(FIRST_PAGE));
+
 export function ItemsTab() {
-  const [typedText, setTypedText] = useState("");
+  const { typedText, cursors } = useStore(catalogPosition);
+  const setCursors = (cursors: string[]) => catalogPosition.set({ typedText, cursors });
   const searchText = useDebounced(typedText.trim());
   const search = useItemSearch(searchText, MAX_MATCHES);
-  // The list has the cursor of every page after the first that was opened.
-  const [cursors, setCursors] = useState<string[]>([]);
   const query = { limit: PAGE_SIZE, cursor: cursors.at(-1) };
   const page = usePolled(["items", query], (signal) => client.items.list(query, { signal }), {
     intervalMs: false,
@@ -62,7 +70,7 @@ export function ItemsTab() {
             isLabelHidden
             placeholder="Find by title or id"
             value={typedText}
-            onChange={setTypedText}
+            onChange={(typedText) => catalogPosition.set({ typedText, cursors })}
           />
           <Age of={shown} />
         </div>

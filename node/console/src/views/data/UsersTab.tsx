@@ -3,7 +3,6 @@
 import type { User } from "@docent/client";
 import { Users } from "lucide-react";
 import { type SyntheticEvent, useState } from "react";
-import { useIsAllowed } from "@/api/queries";
 import { useExampleUsers } from "@/catalog/useExampleUsers";
 import { formatCount } from "@/lib/format";
 import { navigate } from "@/lib/navigation";
@@ -30,11 +29,10 @@ const COLUMNS: Column<User>[] = [
 
 export function UsersTab() {
   const [id, setId] = useState("");
-  const canListUsers = useIsAllowed("list_users");
 
   function openUser(event: SyntheticEvent) {
     event.preventDefault();
-    navigate(hrefTo(["data", "users", id]));
+    navigate(hrefTo(["data", "users", id.trim()]));
   }
 
   return (
@@ -54,7 +52,7 @@ export function UsersTab() {
           </Button>
         </form>
       </Card>
-      {canListUsers && <ExampleUsers />}
+      <ExampleUsers />
     </>
   );
 }

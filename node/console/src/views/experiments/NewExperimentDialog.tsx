@@ -5,6 +5,7 @@ import { Plus, X } from "lucide-react";
 import { useState } from "react";
 import { useScenarios, useScheduleNames, useServableModels } from "@/api/choices";
 import { client } from "@/api/client";
+import { describeMistake } from "@/api/fieldErrors";
 import { usePolled } from "@/api/usePolled";
 import { formatPercent, toSentence } from "@/lib/format";
 import { NAME_RULES } from "@/lib/names";
@@ -38,6 +39,18 @@ interface ArmForm {
 
 function newArm(name: string): ArmForm {
   return { name, scenario: "", model: "", weight: "1" };
+}
+
+function findFreeName(arms: ArmForm[]): string {
+  let number = arms.length;
+  while (arms.some(({ name }) => name === `treatment-${number}`)) {
+    number++;
+  }
+  return `treatment-${number}`;
+}
+
+function repeatsName(arms: ArmForm[], index: number): boolean {
+  return arms.findIndex(({ name }) => name === arms[index]!.name) < index;
 }
 
 function toArmRequest({ name, scenario, model, weight }: ArmForm): StartExperimentRequest["arms"][number] {
@@ -106,7 +119,7 @@ export function NewExperimentDialog({ onClose }: { onClose(): void }) {
       title="New experiment"
       isWide
       confirmLabel="Start experiment"
-      isConfirmDisabled={defaults.isFetching || plan.isFetching}
+      isConfirmDisabled={defaults.isFetching || plan.isFetching || arms.some((_, index) => repeatsName(arms, index))}
       onConfirm={start}
       onClose={onClose}
     >
@@ -167,7 +180,7 @@ export function NewExperimentDialog({ onClose }: { onClose(): void }) {
         />
       </div>
       <Notice tone={plan.error ? "warning" : "neutral"} title="How long it will need">
-        {plan.error ? toSentence(plan.error.message) : (plan.data?.message ?? "Reading the recent traffic…")}
+        {plan.error ? describeMistake(plan.error) : (plan.data?.message ?? "Reading the recent traffic…")}
       </Notice>
       {plan.data && !plan.error && <ForecastTable forecasts={plan.data.metrics ?? []} />}
       {plan.data?.warnings.map((warning) => (
@@ -212,6 +225,7 @@ function ArmFields({ arms, scenarioChoices, onChange }: ArmFieldsProps) {
           <TextField
             label="Arm name"
             {...NAME_RULES}
+            error={repeatsName(arms, index) ? "Another arm has this name." : undefined}
             value={arm.name}
             onChange={(name) => changeArm(index, { name })}
           />
@@ -243,7 +257,7 @@ function ArmFields({ arms, scenarioChoices, onChange }: ArmFieldsProps) {
           isSmall
           icon={Plus}
           disabled={arms.length >= MAX_ARMS}
-          onClick={() => onChange([...arms, newArm(`treatment-${arms.length}`)])}
+          onClick={() => onChange([...arms, newArm(findFreeName(arms))])}
         >
           Add an arm
         </Button>

@@ -38,9 +38,10 @@ function MetricResults({ experiment, metric }: { experiment: Experiment; metric:
   const isTrustworthy = experiment.verdict.outcome !== "invalid";
   const isRevenue = metric === "revenue" || metric === "total_revenue";
   const isComparable = !isRevenue || experiment.is_revenue_comparable;
+  const formatTotal = isRevenue ? formatAmount : formatCount;
   const paidColumns = isRevenue ? currencyColumns(arms, metric) : [];
   const comparisonColumns: Column<ExperimentArm>[] = [
-    { header: "Total", kind: "number", isSecondary: true, cell: (arm) => formatCount(figures(arm).total) },
+    { header: "Total", kind: "number", isSecondary: true, cell: (arm) => formatTotal(figures(arm).total) },
     {
       header: "Per user",
       kind: "number",

@@ -1,12 +1,13 @@
 // The form that creates a key.
 
-import type { CreateKeyResponse } from "@docent/client";
 import { useState } from "react";
-import { client } from "@/api/client";
+import { useScenarioListing } from "@/api/choices";
 import { NAMED_COLLECTION } from "@/api/collection";
 import { useCaller, useHasCollections } from "@/api/queries";
+import { formatList } from "@/lib/format";
 import { ActionDialog, Checkbox, type Choice, Notice, SegmentedControl, SelectField, TextField } from "@/ui";
-import { EMPTY_KEY_FORM, type KeyForm, type KeyKind, type Role, toCreateKeyRequest } from "./keyForm";
+import { createKey, keepUntilSeen } from "./keyCalls";
+import { EMPTY_KEY_FORM, type KeyForm, type KeyKind, type Role, splitList, toCreateKeyRequest } from "./keyForm";
 
 const KINDS: Choice<KeyKind>[] = [
   { value: "secret", label: "Secret" },
@@ -45,13 +46,7 @@ interface FieldGroupProps {
   onChange(change: Partial<KeyForm>): void;
 }
 
-export function CreateKeyDialog({
-  onCreated,
-  onClose,
-}: {
-  onCreated(created: CreateKeyResponse): void;
-  onClose(): void;
-}) {
+export function CreateKeyDialog({ onClose }: { onClose(): void }) {
   const [form, setForm] = useState(EMPTY_KEY_FORM);
   const isSecret = form.kind === "secret";
   const collection = useCaller().data?.collection ?? NAMED_COLLECTION;
@@ -62,7 +57,7 @@ export function CreateKeyDialog({
   }
 
   async function create() {
-    onCreated(await client.keys.create(toCreateKeyRequest(form)));
+    keepUntilSeen(await createKey(toCreateKeyRequest(form)));
   }
 
   return (
@@ -140,6 +135,8 @@ function RoleFields({ form: { roles }, isClusterKey, onChange }: FieldGroupProps
 }
 
 function BrowserFields({ form, onChange }: FieldGroupProps) {
+  const scenarios = useScenarioListing().data?.scenarios;
+  const unknownNames = splitList(form.scenarios).filter((name) => scenarios && !Object.hasOwn(scenarios, name));
   return (
     <>
       <TextField
@@ -177,6 +174,11 @@ function BrowserFields({ form, onChange }: FieldGroupProps) {
           onChange={(attributes) => onChange({ attributes })}
         />
       </div>
+      {unknownNames.length > 0 && (
+        <Notice tone="warning" title={`No scenario is named ${formatList(unknownNames)}`}>
+          A row that names it stays empty until you create it.
+        </Notice>
+      )}
       <TextField
         label="Event types"
         placeholder="All but purchases and refunds"

@@ -1,26 +1,36 @@
 // The table of keys, and the dialog that revokes one.
 
 import type { ApiKey } from "@docent/client";
+import { KeyRound } from "lucide-react";
 import { useState } from "react";
-import { client } from "@/api/client";
-import { DEFAULT_COLLECTION } from "@/api/collection";
-import { useCaller, useHasCollections } from "@/api/queries";
-import { capitalize, formatCount, formatList } from "@/lib/format";
-import { ActionDialog, Badge, Button, type Column, Notice, RelativeTime, showToast, Table } from "@/ui";
+import { useCaller, useCollections, useHasCollections } from "@/api/queries";
+import { capitalize, formatCount, formatList, formatTime } from "@/lib/format";
+import {
+  ActionDialog,
+  Badge,
+  Button,
+  type Column,
+  EmptyState,
+  Facts,
+  Notice,
+  RelativeTime,
+  showToast,
+  Table,
+} from "@/ui";
+import { collectionOf, useKeyClient } from "./keyCalls";
 
 /** The key that is derived from the cluster secret. It cannot be revoked. */
 const BOOTSTRAP_KEY_ID = "0000000000000000";
 
-/** A key for web pages never reaches the whole cluster. */
 const COLLECTION_COLUMN: Column<ApiKey> = {
   header: "Collection",
-  cell: (key) =>
-    key.collection ?? (key.kind === "secret" ? <span className="muted">Whole cluster</span> : DEFAULT_COLLECTION),
+  cell: (key) => <span className="key-name">{collectionOf(key) ?? <span className="muted">Whole cluster</span>}</span>,
 };
 
 export function KeysTable({ keys }: { keys: ApiKey[] }) {
   const [keyToRevoke, setKeyToRevoke] = useState<ApiKey>();
   const showsCollection = useHasCollections() || keys.some((key) => key.collection != null);
+  const dropped = useCollections().data?.filter(({ state }) => state === "dropped") ?? [];
   const newestFirst = keys.toReversed();
   const rows = [...newestFirst.filter(isActive), ...newestFirst.filter((key) => !isActive(key))];
   const columns: Column<ApiKey>[] = [
@@ -28,7 +38,7 @@ export function KeysTable({ keys }: { keys: ApiKey[] }) {
       header: "Name",
       cell: (key) => (
         <>
-          <strong>{key.name}</strong>
+          <strong className="key-name">{key.name}</strong>
           <div className="muted">
             <code>{key.id}</code>
           </div>
@@ -41,9 +51,7 @@ export function KeysTable({ keys }: { keys: ApiKey[] }) {
       header: "State",
       isSecondary: true,
       cell: (key) => (
-        <Badge tone={isActive(key) ? "good" : "neutral"} hasDot>
-          {capitalize(key.state)}
-        </Badge>
+        <KeyState apiKey={key} isCollectionDropped={dropped.some(({ name }) => name === key.collection)} />
       ),
     },
     { header: "Created", isSecondary: true, cell: (key) => <RelativeTime timeMs={key.created_ms} /> },
@@ -63,7 +71,14 @@ export function KeysTable({ keys }: { keys: ApiKey[] }) {
   ];
   return (
     <>
-      <Table label="API keys" columns={columns} rows={rows} rowKey={(key) => key.id} pageSize={20} />
+      <Table
+        label="API keys"
+        columns={columns}
+        rows={rows}
+        rowKey={(key) => key.id}
+        pageSize={20}
+        empty={<EmptyState icon={KeyRound} title="This collection has no keys of its own" />}
+      />
       {keyToRevoke && <RevokeDialog apiKey={keyToRevoke} onClose={() => setKeyToRevoke(undefined)} />}
     </>
   );
@@ -71,6 +86,21 @@ export function KeysTable({ keys }: { keys: ApiKey[] }) {
 
 function isActive(key: ApiKey): boolean {
   return key.state === "active";
+}
+
+function KeyState({ apiKey: key, isCollectionDropped }: { apiKey: ApiKey; isCollectionDropped: boolean }) {
+  if (isActive(key) && isCollectionDropped) {
+    return (
+      <Badge tone="warning" hasDot>
+        Collection dropped
+      </Badge>
+    );
+  }
+  return (
+    <Badge tone={isActive(key) ? "good" : "neutral"} hasDot>
+      {capitalize(key.state)}
+    </Badge>
+  );
 }
 
 function TimeOrNever({ timeMs }: { timeMs: number | null | undefined }) {
@@ -102,9 +132,10 @@ function KeyAccess({ apiKey: key }: { apiKey: ApiKey }) {
 
 function RevokeDialog({ apiKey: key, onClose }: { apiKey: ApiKey; onClose(): void }) {
   const isOwnKey = useCaller().data?.key?.id === key.id;
+  const keyClient = useKeyClient();
 
   async function revoke() {
-    const { unreachable_nodes: nodes } = await client.keys.revoke(key.id);
+    const { unreachable_nodes: nodes } = await keyClient.keys.revoke(key.id);
     if (nodes.length === 0) {
       showToast(`The key ${key.name} was revoked.`);
     } else {
@@ -123,6 +154,14 @@ function RevokeDialog({ apiKey: key, onClose }: { apiKey: ApiKey; onClose(): voi
       onConfirm={revoke}
       onClose={onClose}
     >
+      <Facts
+        facts={[
+          { label: "Id", value: <code>{key.id}</code> },
+          { label: "Created", value: formatTime(key.created_ms) },
+          { label: "Collection", value: collectionOf(key) ?? "Whole cluster" },
+        ]}
+      />
+      <KeyAccess apiKey={key} />
       <p>
         Requests with {key.kind === "signing" ? "tokens that it signed" : "this key"} will be refused within seconds.
         This cannot be undone.

@@ -1,20 +1,20 @@
 // Lists, creates and revokes API keys.
 
 import "./keys.css";
-import type { CreateKeyResponse } from "@docent/client";
 import { Plus, RefreshCw } from "lucide-react";
 import { useState } from "react";
-import { client } from "@/api/client";
 import { useCaller, useIsAllowed } from "@/api/queries";
 import { usePolled } from "@/api/usePolled";
+import { useStore } from "@/lib/store";
 import { Age, Button, Card, IconButton, Loaded, Notice, Page, Permitted } from "@/ui";
 import { CreateKeyDialog } from "./CreateKeyDialog";
+import { fetchKeys, unseenKeys, useKeyClient } from "./keyCalls";
 import { KeysTable } from "./KeysTable";
 import { SecretDialog } from "./SecretDialog";
 
 export default function KeysView() {
   const [isCreating, setIsCreating] = useState(false);
-  const [createdKey, setCreatedKey] = useState<CreateKeyResponse>();
+  const [createdKey, ...laterKeys] = useStore(unseenKeys);
   const areKeysRequired = useCaller().data?.are_keys_required;
   const canCreate = useIsAllowed("create_key");
   return (
@@ -38,15 +38,18 @@ export default function KeysView() {
       <Permitted operation="list_keys" roles="admin">
         <KeysCard />
       </Permitted>
-      {isCreating && <CreateKeyDialog onCreated={setCreatedKey} onClose={() => setIsCreating(false)} />}
-      {createdKey && <SecretDialog created={createdKey} onClose={() => setCreatedKey(undefined)} />}
+      {isCreating && <CreateKeyDialog onClose={() => setIsCreating(false)} />}
+      {createdKey && (
+        <SecretDialog key={createdKey.key.id} created={createdKey} onClose={() => unseenKeys.set(laterKeys)} />
+      )}
     </Page>
   );
 }
 
 function KeysCard() {
+  const keyClient = useKeyClient();
   // Every listing is written to the audit log, so it is not repeated by itself.
-  const listing = usePolled(["keys"], (signal) => client.keys.list({ signal }), { intervalMs: false });
+  const listing = usePolled(["keys"], (signal) => fetchKeys(keyClient, signal), { intervalMs: false });
   const actions = (
     <>
       <Age of={listing} />
@@ -60,7 +63,7 @@ function KeysCard() {
       actions={actions}
       isFlush
     >
-      <Loaded from={listing}>{({ keys }) => <KeysTable keys={keys} />}</Loaded>
+      <Loaded from={listing}>{(keys) => <KeysTable keys={keys} />}</Loaded>
     </Card>
   );
 }

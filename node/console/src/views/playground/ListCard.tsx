@@ -92,7 +92,10 @@ function ListResult({ list, otherList, onWhyNot }: ListResultProps) {
           )}
         </div>
       </div>
-      <SourceItemLine item={response.source_item} />
+      <div className="list-origin">
+        <SourceItemLine item={response.source_item} />
+        <FallbackLine fallback={response.fallback} />
+      </div>
       {response.items.length === 0 ? (
         <NoItems />
       ) : (
@@ -104,7 +107,6 @@ function ListResult({ list, otherList, onWhyNot }: ListResultProps) {
           onWhyNot={canExplain ? onWhyNot : undefined}
         />
       )}
-      <FallbackLine fallback={response.fallback} />
       <ResponseNotices response={response} />
     </>
   );

@@ -121,6 +121,8 @@ function ClauseFields({ clause, fields, onChange }: ClauseFieldsProps) {
   const offeredFields = field === unlistedField ? [field, ...fields] : fields;
   const operators = new Set([...listOperators(field), clause.operator]);
   const value = fromLiteral(clause.literal);
+  // The literal may spell the value differently, which must not change the text while it is typed.
+  const [typedText, setTypedText] = useState<string>();
 
   function changeField(name: string) {
     const chosen = offeredFields.find((offered) => offered.name === name)!;
@@ -130,6 +132,11 @@ function ClauseFields({ clause, fields, onChange }: ClauseFieldsProps) {
   function changeValue(text: string) {
     const type = isOrdering && field.type !== "time" ? "number" : field.type;
     onChange({ ...clause, literal: toLiteral(text, type) });
+  }
+
+  function typeValue(text: string) {
+    setTypedText(text);
+    changeValue(text);
   }
 
   return (
@@ -158,8 +165,9 @@ function ClauseFields({ clause, fields, onChange }: ClauseFieldsProps) {
           required
           placeholder={field.type === "time" ? "YYYY-MM-DD" : "Value"}
           suggestions={field.type === "flag" ? ["true", "false"] : field.values}
-          value={value}
-          onChange={changeValue}
+          value={typedText ?? value}
+          onChange={typeValue}
+          onBlur={() => setTypedText(undefined)}
         />
       )}
     </div>

@@ -4,6 +4,7 @@ import type { Boost, Cap, FilterRule, ListKind, Pin, Reserve, Scenario } from "@
 import { useContext } from "react";
 import { ItemPicker } from "@/catalog/ItemPicker";
 import { ItemSummary } from "@/catalog/ItemSummary";
+import { formatList, pluralize } from "@/lib/format";
 import { LIST_KINDS } from "@/lib/listKinds";
 import { Card, Notice, SelectField } from "@/ui";
 import { ExpressionField } from "./ExpressionField";
@@ -15,6 +16,8 @@ import { describeOtherOptions, KIND_CHOICES } from "./wording";
 
 /** A comparison that still lacks its value. */
 const NEW_FILTER = "category ==";
+
+const DEFAULT_LENGTH = 10;
 
 interface ScenarioFormProps {
   scenario: Scenario;
@@ -40,6 +43,7 @@ export function ScenarioForm({ scenario, onChange }: ScenarioFormProps) {
       <ListSettingsCard scenario={scenario} onChange={onChange} />
       <Card title="Pins" description="Put an item in a fixed place. Filters still apply to it.">
         <RuleList<Pin> option="pins" rules={pins} fields={PinFields} onChange={(pins) => onChange({ pins })} />
+        <DistantPinsNotice scenario={scenario} />
         {pins.length < RULE_KINDS.pins.maxCount && <ItemPicker label="Pin an item" onPick={({ id }) => addPin(id)} />}
       </Card>
       <Card title="Filters" description="Leave items out. A conditional filter holds only on some dates or pages.">
@@ -114,7 +118,13 @@ function ListSettingsCard({ scenario, onChange }: ScenarioFormProps) {
           value={scenario.fallback ?? ""}
           onChange={(fallback) => onChange({ fallback: fallback || undefined })}
         />
-        <NumberField label="Length" path="n" placeholder="10" value={scenario.n} onChange={(n) => onChange({ n })} />
+        <NumberField
+          label="Length"
+          path="n"
+          placeholder={String(DEFAULT_LENGTH)}
+          value={scenario.n}
+          onChange={(n) => onChange({ n })}
+        />
       </div>
       {otherOptions.length > 0 && (
         <Notice tone="neutral" title="Saving keeps these options, which were set elsewhere">
@@ -140,6 +150,19 @@ function FormulaField({ scenario, onChange }: ScenarioFormProps) {
       value={formula}
       onChange={(text) => onChange({ boost_formula: text || undefined })}
     />
+  );
+}
+
+function DistantPinsNotice({ scenario: { pins, n } }: { scenario: Scenario }) {
+  const length = n ?? DEFAULT_LENGTH;
+  const positions = new Set(pins?.map(({ position }) => position).filter((position) => position > length));
+  if (positions.size === 0) {
+    return null;
+  }
+  return (
+    <Notice tone="warning" title={`The row has only ${pluralize(length, "place")}`}>
+      Visitors do not see a pin at position {formatList([...positions])}, unless a page asks for more items.
+    </Notice>
   );
 }
 

@@ -1,11 +1,11 @@
 // Creates a key that can show only one scenario on the shop's pages, and gives the snippet with it.
 
 import { type SyntheticEvent, useState } from "react";
-import { client } from "@/api/client";
 import { useIsAllowed } from "@/api/queries";
 import { useAction } from "@/api/useAction";
 import { Button, Checkbox, Dialog, ErrorNotice, Notice, TextField } from "@/ui";
-import { EMPTY_KEY_FORM, splitList, toCreateKeyRequest } from "@/views/keys/keyForm";
+import { createKey, keepUntilSeen } from "@/views/keys/keyCalls";
+import { EMPTY_KEY_FORM, type KeyForm, splitList, toCreateKeyRequest } from "@/views/keys/keyForm";
 import { RowSnippet } from "@/views/keys/RowSnippet";
 
 /** Accepts a host or the address of any page. The server explains what is wrong with anything else. */
@@ -19,11 +19,11 @@ export function SnippetDialog({ name, onClose }: { name: string; onClose(): void
   const [addresses, setAddresses] = useState("");
   const [hasReasons, setHasReasons] = useState(false);
   const origins = splitList(addresses).map(toOrigin).join(", ");
-  const create = useAction(() =>
-    client.keys.create(
-      toCreateKeyRequest({ ...EMPTY_KEY_FORM, kind: "publishable", name, scenarios: name, origins, hasReasons }),
-    ),
-  );
+  const form: KeyForm = { ...EMPTY_KEY_FORM, kind: "publishable", name, scenarios: name, origins, hasReasons };
+  const create = useAction(() => createKey(toCreateKeyRequest(form)), {
+    name: "Create snippet",
+    onSuccess: (created, isShown) => isShown || keepUntilSeen(created),
+  });
 
   function submit(event: SyntheticEvent) {
     event.preventDefault();
@@ -54,7 +54,7 @@ export function SnippetDialog({ name, onClose }: { name: string; onClose(): void
             onChange={setHasReasons}
           />
           <p className="muted">This creates a key with which anybody can read the row’s pictures, prices and links.</p>
-          {create.error && <ErrorNotice error={create.error} />}
+          {create.error && <ErrorNotice error={create.error} isChange />}
           <div className="row end">
             <Button type="submit" variant="primary" disabled={origins === ""} isBusy={create.isRunning}>
               Create snippet

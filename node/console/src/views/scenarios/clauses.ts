@@ -83,8 +83,24 @@ export function isFlag(text: string): boolean {
   return text === "true" || text === "false";
 }
 
+const FLAG_WORDS = new Map([
+  ["yes", "true"],
+  ["true", "true"],
+  ["no", "false"],
+  ["false", "false"],
+]);
+
+/** Reads "9,50" and "yes" as people mean them. A comma before three digits may separate thousands, so it stays. */
+export function toApiSpelling(text: string, type: string): string {
+  if (type === "number") {
+    return text.trim().replace(/^(-?\d+),(\d{1,2})$/, "$1.$2");
+  }
+  return type === "flag" ? (FLAG_WORDS.get(text.trim().toLowerCase()) ?? text) : text;
+}
+
 /** Writes a typed value as a literal for a field with a type of the schema, such as `number`. */
-export function toLiteral(value: string, type: string): string {
+export function toLiteral(text: string, type: string): string {
+  const value = toApiSpelling(text, type);
   const isBare = value === "" || (type === "number" && isNumber(value)) || (type === "flag" && isFlag(value));
   return isBare ? value : `"${value.replace(/["\\]/g, "\\$&")}"`;
 }

@@ -29,6 +29,11 @@ test("a value cannot break out of its quotes, and a numeric id stays text", () =
   expect(toLiteral("007", "id")).toBe('"007"');
 });
 
+test("a decimal comma and a yes are understood, but a comma that may separate thousands is not guessed", () => {
+  expect([toLiteral("9,50", "number"), toLiteral("Yes", "flag")]).toEqual(["9.50", "true"]);
+  expect([toLiteral("1,000", "number"), toLiteral("yes", "text")]).toEqual(['"1,000"', '"yes"']);
+});
+
 test("text is completed with attributes and with their values", () => {
   const attributes = [{ name: "brand", item_count: 2, values: ["Leaf", "Forge"] }];
   const fields = listItemFields({ categories: [], attributes, sampled_items: 2, is_complete: true });

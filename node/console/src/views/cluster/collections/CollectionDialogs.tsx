@@ -1,6 +1,6 @@
 // The dialogs that create and change collections.
 
-import type { Collection } from "@docent/client";
+import { ApiError, type Collection } from "@docent/client";
 import { useState } from "react";
 import { client } from "@/api/client";
 import { ActionDialog, type Choice, SelectField, TextField } from "@/ui";
@@ -28,6 +28,11 @@ export function CreateDialog({ onClose }: { onClose(): void }) {
   const [name, setName] = useState("");
 
   async function create() {
+    // The API confirms the creation of a collection that exists already, so that a client can repeat the call.
+    const { collections } = await client.collections.list();
+    if (collections.some((collection) => collection.name === name && collection.state !== "dropped")) {
+      throw new ApiError(409, { kind: "conflict", message: `a collection named ${name} exists already` });
+    }
     await client.collections.create({ name });
     return `The collection ${name} is ready.`;
   }

@@ -2,6 +2,7 @@
 
 import { ArrowDownToLine, ArrowUpFromLine, type LucideIcon, Split, TriangleAlert } from "lucide-react";
 import { hrefTo } from "@/lib/route";
+import { nameShard } from "../placementText";
 import type { MapReplica, ReplicaChange } from "./mapLayout";
 
 type ChipLook = Omit<MapReplica, "shardId">;
@@ -31,9 +32,9 @@ interface ReplicaChipProps {
 }
 
 export function ReplicaChip({ replica, isHighlighted, onHover }: ReplicaChipProps) {
-  const { shardId, role, change, isShardUnavailable } = replica;
+  const { shardId, collection, role, change, isShardUnavailable } = replica;
   const states = [role, change, isShardUnavailable && "the shard has no majority"].filter(Boolean);
-  const description = `${shardId}: ${states.join(", ")}`;
+  const description = `${nameShard({ id: shardId, collection })}: ${states.join(", ")}`;
   return (
     // The table of shards has the same links, so the keyboard need not pass hundreds of chips.
     <a

@@ -10,6 +10,7 @@ export type ReplicaChange = "arriving" | "leaving" | "splitting";
 export interface MapReplica {
   /** Such as `users/3`. */
   shardId: string;
+  collection?: string | null;
   role: ReplicaRole;
   change: ReplicaChange | undefined;
   /** Whether the shard has lost its majority. */
@@ -56,7 +57,13 @@ function describeReplica(shard: Shard, node: number, conditions: NodeConditions)
   // The responding node remembers the last leader of a shard that can no longer have one.
   const runningRole = shard.leader === node && !isShardUnavailable ? "leader" : "follower";
   const role = isRunning(conditions.get(node)) ? runningRole : "offline";
-  return { shardId: shard.id, role, change: replicaChange(shard, node), isShardUnavailable };
+  return {
+    shardId: shard.id,
+    collection: shard.collection,
+    role,
+    change: replicaChange(shard, node),
+    isShardUnavailable,
+  };
 }
 
 function replicaChange({ move, split }: Shard, node: number): ReplicaChange | undefined {

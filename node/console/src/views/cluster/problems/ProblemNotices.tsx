@@ -7,9 +7,9 @@ import { groupProblems } from "./problemGroups";
 /** Shows the first problem of each kind, because the others of that kind have the same fix. */
 export function ProblemNotices({ problems }: { problems: HealthProblem[] }) {
   return groupProblems(problems).map(
-    ({ kind, title, severity, link, problems: [problem] }) =>
+    ({ title, severity, link, problems: [problem] }) =>
       problem && (
-        <Notice key={kind + link.href} tone={severity} title={title}>
+        <Notice key={title + link.href} tone={severity} title={title}>
           <ApiText text={problem.message} /> <ApiText text={problem.fix} />
         </Notice>
       ),

@@ -14,7 +14,7 @@ export function ProblemsCard({ problems }: { problems: HealthProblem[] }) {
     <Card title="Needs attention" isFlush>
       <ul className="plain-list">
         {groupProblems(problems).map((group) => (
-          <ProblemRow key={group.kind + group.link.href} group={group} />
+          <ProblemRow key={group.title + group.link.href} group={group} />
         ))}
       </ul>
     </Card>

@@ -45,13 +45,13 @@ const SEVERITIES = { error: "danger", warning: "warning", info: "accent" } as co
 const SEVERITY_ORDER: Severity[] = ["danger", "warning", "accent"];
 
 /**
- * Returns one group for each kind, most severe first. One dead node can cause a problem for each of its shards. A kind
- * that is fixed inside a collection gets a group for each collection.
+ * Returns one group for each kind and title, most severe first. One dead node can cause a problem for each of its
+ * shards. A kind that is fixed inside a collection gets a group for each collection.
  */
 export function groupProblems(problems: HealthProblem[]): ProblemGroup[] {
   const groups: ProblemGroup[] = [];
-  for (const kind of new Set(problems.map((problem) => problem.kind))) {
-    const problemsOfKind = problems.filter((problem) => problem.kind === kind);
+  for (const problemsOfKind of Map.groupBy(problems, ({ kind, title }) => `${kind} ${title}`).values()) {
+    const { kind } = problemsOfKind[0]!;
     // During an upgrade, an older node may respond without a title and a severity.
     const title = problemsOfKind[0]?.title ?? "Something needs attention";
     const severity = SEVERITIES[problemsOfKind[0]?.severity ?? "warning"];

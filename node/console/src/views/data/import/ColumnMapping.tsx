@@ -10,6 +10,9 @@ import { TextOption } from "./TextOption";
 const CONSTANT_PREFIX = "=";
 const ATTRIBUTE_PREFIX = "attributes.";
 
+/** A field that a map leaves out is detected, so one that is to have no column gets the empty constant. */
+const NO_COLUMN = CONSTANT_PREFIX;
+
 /** The choices that are followed by a text field. No column can be mapped by these names. */
 const ENTER_CONSTANT = "=constant";
 const ENTER_KEY = "=key";
@@ -96,7 +99,7 @@ interface FieldSourceProps {
 function FieldSource({ field, preview, map, onChange }: FieldSourceProps) {
   const [openEntry, setOpenEntry] = useState<string>();
   const source = map[field.name] ?? field.column ?? "";
-  const constant = source.startsWith(CONSTANT_PREFIX) ? source.slice(1) : undefined;
+  const constant = source.startsWith(CONSTANT_PREFIX) && source !== NO_COLUMN ? source.slice(1) : undefined;
   const choice = openEntry ?? (constant === undefined ? source : ENTER_CONSTANT);
   const isAttribute = field.name.startsWith(ATTRIBUTE_PREFIX);
   const bareName = field.name.replace(ATTRIBUTE_PREFIX, "");
@@ -104,7 +107,7 @@ function FieldSource({ field, preview, map, onChange }: FieldSourceProps) {
 
   // A nested key is not among the columns.
   const columns = new Set(listOwnColumns(preview, map));
-  if (source !== "" && constant === undefined) {
+  if (source !== "" && !source.startsWith(CONSTANT_PREFIX)) {
     columns.add(source);
   }
   const choices: Choice[] = [
@@ -117,6 +120,9 @@ function FieldSource({ field, preview, map, onChange }: FieldSourceProps) {
   // A constant is added as a named column, so it cannot stand for one that the file has.
   if (!columns.has(bareName) && !isShopExport(preview) && (preview.has_header || preview.format !== "csv")) {
     choices.push({ value: ENTER_CONSTANT, label: "A constant…" });
+    if ((field.column && !field.is_required) || source === NO_COLUMN) {
+      choices.splice(1, 0, { value: NO_COLUMN, label: "No column" });
+    }
   }
 
   function choose(value: string | undefined) {

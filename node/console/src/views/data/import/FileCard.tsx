@@ -7,14 +7,16 @@ import { capitalize, formatBytes, formatCompact, pluralize } from "@/lib/format"
 import { Badge, ErrorNotice, IconButton, Notice, ApiText } from "@/ui";
 import { EarlierImport } from "./EarlierImport";
 import { FilePreview } from "./FilePreview";
-import { UrgentNotes } from "./ImportMessages";
+import { UrgentNotes, withoutCatalogNotes } from "./ImportMessages";
 import { canImport, changeOptions, isUploading, nameOf, type QueuedFile, removeFile, selectFile } from "./importQueue";
 import { OrderOptions, OrderQuestions, OrderSums } from "./OrderCheck";
 import { ReadingOptions } from "./ReadingOptions";
 import { UploadReport } from "./UploadReport";
 
-export function FileCard({ entry }: { entry: QueuedFile }) {
-  const { id, preview, previewError, upload } = entry;
+/** `hasCatalog` says that a file of items will be imported with this one. */
+export function FileCard({ entry, hasCatalog }: { entry: QueuedFile; hasCatalog: boolean }) {
+  const { id, previewError, upload } = entry;
+  const preview = hasCatalog && entry.preview?.orders ? withoutCatalogNotes(entry.preview) : entry.preview;
   const name = nameOf(entry);
   const [chosenExpansion, setChosenExpansion] = useState<boolean>();
   const isSkipped = entry.skipReason !== undefined && !entry.isSelected;

@@ -1,6 +1,6 @@
 // The notes, warnings and rejected lines that a preview or an upload reports.
 
-import type { ImportWarning, RejectedLine } from "@docent/client";
+import type { ImportPreview, ImportWarning, RejectedLine } from "@docent/client";
 import { formatCount, NO_VALUE, pluralize } from "@/lib/format";
 import { type Column, Notice, Table, ApiText } from "@/ui";
 
@@ -20,6 +20,15 @@ const REJECTED_COLUMNS: Column<RejectedLine>[] = [
 /** The notes that ask a question, or say that the import would lose something. */
 const URGENT_NOTE =
   /no timestamp found|(items|will) have no|look like orders|hold dates|give their format|needs the role|undo it by/;
+
+/** The notes on which of the orders' products the stored catalog has. */
+const CATALOG_NOTE = /^(the catalog has |most products will have no )/;
+
+/** Replaces the notes that a catalog, which is imported first, is about to make untrue. */
+export function withoutCatalogNotes(preview: ImportPreview): ImportPreview {
+  const notes = preview.notes.filter((note) => !CATALOG_NOTE.test(note));
+  return { ...preview, notes: [...notes, "the file of items is imported first, and the products are looked up in it"] };
+}
 
 export function UrgentNotes({ notes }: { notes: string[] }) {
   const urgentNotes = notes.filter((note) => URGENT_NOTE.test(note));

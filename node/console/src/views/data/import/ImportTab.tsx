@@ -3,7 +3,7 @@
 import { pluralize } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
 import { useStore } from "@/lib/store";
-import { Button, LinkButton, Notice } from "@/ui";
+import { Button, LinkButton, Notice, Permitted } from "@/ui";
 import { DropZone } from "./DropZone";
 import { FileCard } from "./FileCard";
 import { addFiles, canImport, importQueue, isUploading, type QueuedFile, startImport, stopImport } from "./importQueue";
@@ -11,13 +11,18 @@ import { PastImports } from "./PastImports";
 
 export function ImportTab() {
   const entries = useStore(importQueue);
+  const hasCatalog = entries.some(
+    (entry) => entry.isSelected && canImport(entry) && entry.preview?.content === "items",
+  );
   const skippedLast = entries.toSorted((first, second) => Number(!second.skipReason) - Number(!first.skipReason));
   return (
     <>
-      <DropZone isCompact={entries.length > 0} onFiles={addFiles} />
+      <Permitted operation="preview_import" roles="ingest or catalog">
+        <DropZone isCompact={entries.length > 0} onFiles={addFiles} />
+      </Permitted>
       {entries.length > 0 && <ImportBar entries={entries} />}
       {skippedLast.map((entry) => (
-        <FileCard key={entry.id} entry={entry} />
+        <FileCard key={entry.id} entry={entry} hasCatalog={hasCatalog} />
       ))}
       <PastImports />
     </>
@@ -28,7 +33,7 @@ export function ImportTab() {
 function ImportBar({ entries }: { entries: QueuedFile[] }) {
   const selectedCount = entries.filter((entry) => entry.isSelected && canImport(entry)).length;
   const importedFiles = entries.filter((entry) => entry.upload?.state === "done");
-  const isPreviewing = entries.some((entry) => entry.isPreviewing);
+  const isReading = entries.some((entry) => entry.isPreviewing && (!entry.preview || entry.checkedShare !== undefined));
 
   if (entries.some(isUploading)) {
     return (
@@ -41,7 +46,7 @@ function ImportBar({ entries }: { entries: QueuedFile[] }) {
     return <ImportedNotice files={importedFiles} />;
   }
   const importButton = (
-    <Button variant="primary" isBusy={isPreviewing} disabled={selectedCount === 0} onClick={startImport}>
+    <Button variant="primary" isBusy={isReading} disabled={selectedCount === 0} onClick={startImport}>
       {selectedCount === 0 ? "Import" : `Import ${pluralize(selectedCount, "file")}`}
     </Button>
   );

@@ -48,7 +48,7 @@ export function PastImports() {
   return (
     <Card
       title="Past imports"
-      description={!canUndo && "Undoing an import needs the role operate."}
+      description={`Imports of users are not recorded, and cannot be undone.${canUndo ? "" : " Undoing needs the role operate."}`}
       actions={<Age of={history} />}
       isFlush
     >

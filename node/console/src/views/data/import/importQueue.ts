@@ -194,9 +194,33 @@ function findSkipReason(name: string, preview: ImportPreview): string | undefine
   return isUnknownTable ? undefined : (preview.skip_reason ?? undefined);
 }
 
+/** Resolves once no file waits for its preview. */
+function waitForPreviews(): Promise<void> {
+  return new Promise((resolve) => {
+    const unsubscribe = importQueue.subscribe(check);
+    function check() {
+      if (!importQueue.get().some((entry) => entry.isPreviewing)) {
+        unsubscribe();
+        resolve();
+      }
+    }
+    check();
+  });
+}
+
 /** Imports the selected files. It ends at the first file that fails, since later files may depend on it. */
 export async function startImport(): Promise<void> {
-  const entries = importQueue.get().filter((entry) => entry.isSelected && canImport(entry));
+  const isChosen = (entry: QueuedFile) => entry.isSelected && canImport(entry);
+  const chosenIds = importQueue
+    .get()
+    .filter(isChosen)
+    .map(({ id }) => id);
+  // The click on "Import" also commits the option that was being typed, and its preview may find a problem.
+  await waitForPreviews();
+  if (runningImport !== undefined) {
+    return;
+  }
+  const entries = importQueue.get().filter((entry) => chosenIds.includes(entry.id) && isChosen(entry));
   entries.sort((first, second) => importRank(first) - importRank(second) || first.id - second.id);
   for (const { id } of entries) {
     updateFile(id, { upload: { state: "waiting", rejectedLines: [], notes: [] } });

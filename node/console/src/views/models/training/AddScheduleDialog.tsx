@@ -3,6 +3,7 @@
 import { useState } from "react";
 import { client } from "@/api/client";
 import { ActionDialog, TextField } from "@/ui";
+import { toApiInterval } from "./interval";
 import { SettingsFields, useSettingsForm } from "./SettingsFields";
 
 export function AddScheduleDialog({ takenNames, onClose }: { takenNames: string[]; onClose(): void }) {
@@ -15,7 +16,7 @@ export function AddScheduleDialog({ takenNames, onClose }: { takenNames: string[
 
   async function add() {
     await client.schedules.put(name, {
-      every: every.trim() || undefined,
+      every: toApiInterval(every.trim()) || undefined,
       after_events: eventCount === "" ? undefined : Number(eventCount),
       settings: form.settings,
     });
@@ -40,7 +41,7 @@ export function AddScheduleDialog({ takenNames, onClose }: { takenNames: string[
         error={isNameTaken ? "A schedule already has this name." : undefined}
       />
       <div className="field-pairs">
-        <TextField label="Train every" hint="Such as 6h or 90m." value={every} onChange={setEvery} />
+        <TextField label="Train every" hint="Such as 90m, 6h or 7d." value={every} onChange={setEvery} />
         <TextField
           label="Or after this many new events"
           type="number"

@@ -20,7 +20,7 @@ export function VersionsTable({ models }: { models: Model[] }) {
     const { version, state } = model;
     return (
       <>
-        {canActivate && state === "staged" && (
+        {canActivate && (state === "staged" || state === "retired") && (
           <Button isSmall aria-label={`Activate version ${version}`} onClick={() => setModelToActivate(model)}>
             Activate
           </Button>

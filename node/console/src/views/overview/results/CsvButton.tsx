@@ -4,11 +4,9 @@ import { Download } from "lucide-react";
 import { client } from "@/api/client";
 import { NAMED_COLLECTION } from "@/api/collection";
 import { useAction } from "@/api/useAction";
+import { saveFile } from "@/lib/download";
 import { Button, showErrorToast } from "@/ui";
 import type { Grouping, ResultsScope } from "./useResults";
-
-/** Some browsers read the file only after the viewer has confirmed the download. */
-const FILE_LIFETIME_MS = 60_000;
 
 export function CsvButton({ scope, by }: { scope: ResultsScope; by: Grouping }) {
   const download = useAction(() => downloadCsv(scope, by), { onError: showErrorToast });
@@ -28,9 +26,5 @@ export function CsvButton({ scope, by }: { scope: ResultsScope; by: Grouping }) 
 async function downloadCsv(scope: ResultsScope, by: Grouping): Promise<void> {
   const csv = await client.resultsCsv({ ...scope, by });
   const nameParts = ["results", NAMED_COLLECTION, scope.scenario, `by-${by}`, scope.from, scope.to];
-  const link = document.createElement("a");
-  link.download = `${nameParts.filter(Boolean).join("_")}.csv`;
-  link.href = URL.createObjectURL(new Blob([csv], { type: "text/csv" }));
-  link.click();
-  setTimeout(() => URL.revokeObjectURL(link.href), FILE_LIFETIME_MS);
+  saveFile(`${nameParts.filter(Boolean).join("_")}.csv`, csv, "text/csv");
 }

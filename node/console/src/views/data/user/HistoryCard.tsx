@@ -1,30 +1,15 @@
-// One user: consent, attributes and the history of events.
+// A user's events, newest first.
 
-import type { Event, User } from "@docent/client";
-import { History, SlidersHorizontal } from "lucide-react";
+import type { Event } from "@docent/client";
+import { History } from "lucide-react";
 import { useState } from "react";
 import { client } from "@/api/client";
 import { usePolled } from "@/api/usePolled";
 import { ItemLink } from "@/catalog/ItemLink";
 import { useItem } from "@/catalog/useItem";
 import { formatCount, NO_VALUE } from "@/lib/format";
-import { hrefTo } from "@/lib/route";
-import {
-  Age,
-  Badge,
-  Button,
-  Card,
-  type Column,
-  EmptyState,
-  Facts,
-  LinkButton,
-  Loaded,
-  Notice,
-  Page,
-  Table,
-} from "@/ui";
-import { AttributesCard } from "./AttributesCard";
-import { formatContext, formatTimestamp } from "./values";
+import { Badge, Button, Card, type Column, EmptyState, Loaded, Notice, Table } from "@/ui";
+import { formatContext, formatTimestamp } from "../values";
 
 const EVENTS_PER_REQUEST = 1000;
 const ROWS_PER_PAGE = 15;
@@ -48,63 +33,12 @@ const EVENT_COLUMNS: Column<Event>[] = [
   { header: "Time", cell: (event) => <span className="muted small">{formatTimestamp(event.timestamp)}</span> },
 ];
 
-export function UserPage({ id }: { id: string }) {
-  // Each read is written to the audit log, so this page does not poll.
-  const user = usePolled(["user", id], (signal) => client.users.get(id, { signal }), { intervalMs: false });
-  const actions = user.data && (
-    <>
-      <Age of={user} />
-      <LinkButton icon={SlidersHorizontal} href={hrefTo(["playground"], { user: id })}>
-        Recommendations
-      </LinkButton>
-    </>
-  );
-  return (
-    <Page title={`User ${id}`} parent={{ label: "Users", href: hrefTo(["data", "users"]) }} actions={actions}>
-      <Loaded from={user}>
-        {(profile) => (
-          <>
-            <div className="columns">
-              <ProfileCard user={profile} />
-              <AttributesCard attributes={profile.attributes} />
-            </div>
-            <HistoryCard id={id} />
-          </>
-        )}
-      </Loaded>
-    </Page>
-  );
-}
-
-function ProfileCard({ user }: { user: User }) {
-  const facts = [
-    { label: "Events", value: formatCount(user.events ?? 0) },
-    { label: "Blocked items", value: formatCount(user.blocks?.length ?? 0) },
-    { label: "Merged visitors", value: formatCount(user.merged?.length ?? 0) },
-    { label: "Storing events", value: <ConsentBadge isGiven={user.consent?.collect} /> },
-    { label: "Personalization", value: <ConsentBadge isGiven={user.consent?.recommend} /> },
-    { label: "Training", value: <ConsentBadge isGiven={user.consent?.train} /> },
-    {
-      label: "Merged into",
-      value: user.merged_into && <a href={hrefTo(["data", "users", user.merged_into])}>{user.merged_into}</a>,
-    },
-  ];
-  return (
-    <Card title="Profile and consent">
-      <Facts facts={facts} />
-    </Card>
-  );
-}
-
-function ConsentBadge({ isGiven = true }: { isGiven: boolean | undefined }) {
-  return <Badge tone={isGiven ? "good" : "warning"}>{isGiven ? "Allowed" : "Refused"}</Badge>;
-}
-
-function HistoryCard({ id }: { id: string }) {
+export function HistoryCard({ id }: { id: string }) {
   const [maxEvents, setMaxEvents] = useState(EVENTS_PER_REQUEST);
   const history = usePolled(["user-events", id, maxEvents], (signal) => fetchHistory(id, maxEvents, signal), {
     intervalMs: false,
     keepsPreviousData: true,
+    isKeptWhileHidden: false,
   });
   const loadMoreButton = (
     <Button isBusy={history.isFetching} onClick={() => setMaxEvents(maxEvents * 2)}>

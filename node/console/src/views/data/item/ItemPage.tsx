@@ -1,28 +1,48 @@
-// One item: its metadata, and whether it may be recommended.
+// One item: its metadata, whether it may be recommended, and the changes of both.
 
 import type { Item } from "@docent/client";
-import { SlidersHorizontal } from "lucide-react";
-import { client } from "@/api/client";
+import { Pencil, SearchX, SlidersHorizontal } from "lucide-react";
+import { useState } from "react";
+import { errorStatus } from "@/api/errors";
+import { useIsAllowed } from "@/api/queries";
 import { usePolled } from "@/api/usePolled";
 import { BlockedPicturesHint, ItemPicture } from "@/catalog/ItemPicture";
 import { findPictureUrl } from "@/catalog/pictures";
+import { fetchItem } from "@/catalog/useItem";
 import { formatCount } from "@/lib/format";
 import { hrefTo } from "@/lib/route";
-import { Age, Badge, Card, Facts, LinkButton, Loaded, Page } from "@/ui";
-import { AttributesCard } from "./AttributesCard";
+import { Age, Badge, Button, Card, EmptyState, Facts, LinkButton, Loaded, Page, Permitted } from "@/ui";
+import { AttributesCard } from "../AttributesCard";
+import { formatTimestamp } from "../values";
+import { EditItemDialog } from "./EditItemDialog";
 import { ItemStatusBadge, TakeDownButton } from "./ItemStatus";
-import { formatTimestamp } from "./values";
 
 export function ItemPage({ id }: { id: string }) {
-  const polledItem = usePolled(["item", id], (signal) => client.items.get(id, { signal }));
+  const [editedItem, setEditedItem] = useState<Item>();
+  const polledItem = usePolled(["item", id], (signal) => fetchItem(id, signal), {
+    isEnabled: useIsAllowed("get_item"),
+  });
+  const canEdit = useIsAllowed("change_items");
+  const canTakeDown = useIsAllowed("take_down_item");
+  const canPreview = useIsAllowed("preview_user_or_version");
   const item = polledItem.data;
   const actions = item && (
     <>
       <Age of={polledItem} />
-      <LinkButton icon={SlidersHorizontal} href={hrefTo(["playground"], { item: id, title: item.title ?? undefined })}>
-        Similar items
-      </LinkButton>
-      <TakeDownButton item={item} />
+      {canPreview && (
+        <LinkButton
+          icon={SlidersHorizontal}
+          href={hrefTo(["playground"], { item: id, title: item.title ?? undefined })}
+        >
+          Similar items
+        </LinkButton>
+      )}
+      {canEdit && (
+        <Button icon={Pencil} onClick={() => setEditedItem(item)}>
+          Edit
+        </Button>
+      )}
+      {canTakeDown && <TakeDownButton item={item} />}
     </>
   );
   return (
@@ -32,7 +52,18 @@ export function ItemPage({ id }: { id: string }) {
       parent={{ label: "Items", href: hrefTo(["data", "items"]) }}
       actions={actions}
     >
-      <Loaded from={polledItem}>{(item) => <ItemDetails item={item} />}</Loaded>
+      <Permitted operation="get_item" roles="catalog">
+        {errorStatus(polledItem.error) === 404 ? (
+          <Card>
+            <EmptyState icon={SearchX} title="There is no such item">
+              It was deleted, or the catalog has never had this id.
+            </EmptyState>
+          </Card>
+        ) : (
+          <Loaded from={polledItem}>{(item) => <ItemDetails item={item} />}</Loaded>
+        )}
+      </Permitted>
+      {editedItem && <EditItemDialog item={editedItem} onClose={() => setEditedItem(undefined)} />}
     </Page>
   );
 }

@@ -1,0 +1,82 @@
+// The console's snippets work in Firefox, on a shop's page with TLS and a strict content security policy.
+
+import assert from "node:assert/strict";
+import { launchFirefox, TIMEOUT_MS } from "../console-page.mjs";
+import { listen } from "../servers.mjs";
+import { eventually } from "../suite.mjs";
+import { TEAPOT } from "./shop.mjs";
+
+export function testTag(deployment) {
+  /** Creates a scenario's snippet, which the console withholds until the field `label` has a value. */
+  async function createSnippet(scenario, shopOrigin, label, value) {
+    const { dialog, button } = await deployment.open(`scenarios/${scenario}`);
+    await button("Put on a page").click();
+    await dialog.getByLabel("Address of your shop").fill(shopOrigin);
+    await button("Create snippet").click();
+    await dialog.getByText("This row needs the product of the page or the cart").waitFor();
+    assert.equal(await dialog.getByText("<script").count(), 0);
+    await dialog.getByLabel(label).fill(value);
+    await dialog.getByLabel("Heading").fill(scenario);
+    const snippet = await dialog.getByText("<script").innerText();
+    const isKnown = ({ name }) => name === scenario;
+    await deployment.waitOnAllNodes(async (client) => assert.ok((await client.keys.list()).keys.some(isKnown)));
+    return snippet;
+  }
+
+  deployment.test("a snippet needs its product or cart, and its row in Firefox is the scenario's", async () => {
+    const { backend, url } = deployment;
+    const rules = { fallback: "popular", n: 3 };
+    await deployment.putScenarios({
+      product: { list: "similar", ...rules },
+      cart: { list: "bought_together", ...rules },
+    });
+    const pages = new Map();
+    function servePage(request, response) {
+      const policy = `default-src 'none'; script-src ${url}; connect-src ${url}`;
+      response.writeHead(200, { "Content-Type": "text/html; charset=utf-8", "Content-Security-Policy": policy });
+      response.end(`<!doctype html><html lang="en"><title>Shop</title><main>${pages.get(request.url) ?? ""}</main>`);
+    }
+    const shopOrigin = (await listen(servePage, { hasTls: true })).replace("127.0.0.1", "localhost");
+    pages.set("/product", await createSnippet("product", shopOrigin, "Product of the page", TEAPOT.id));
+    pages.set("/cart", await createSnippet("cart", shopOrigin, "Products in the cart", "p10, p11"));
+
+    await using firefox = await launchFirefox();
+    const context = await firefox.newContext({ ignoreHTTPSErrors: true });
+    context.setDefaultTimeout(TIMEOUT_MS);
+    const page = await context.newPage();
+    const links = page.locator("docent-row[data-state=ready] a");
+    const requests = [
+      { scenario: "cart", item_ids: ["p10", "p11"] },
+      { scenario: "product", item_id: TEAPOT.id },
+    ];
+    for (const request of requests) {
+      await page.goto(`${shopOrigin}/${request.scenario}`);
+      await links.first().waitFor();
+      const { items, fallback } = await backend.recommend(request);
+      assert.equal(fallback, undefined);
+      const paths = await links.evaluateAll((elements) => elements.map((link) => link.pathname));
+      assert.deepEqual(
+        paths,
+        items.map(({ id }) => `/products/${id}`),
+      );
+    }
+    assert.equal(await page.evaluate("document.cookie"), "");
+
+    // With consent the row reports the page's view, what is seen, and a click that leaves the page.
+    await page.evaluate('document.documentElement.dataset.docentConsent = "granted"');
+    const visitorId = /docent_visitor=(\w+)/.exec(await page.evaluate("document.cookie"))[1];
+    async function expectEvent(type) {
+      await eventually(async () => {
+        const { events } = await backend.users.events(`publishable:${visitorId}`);
+        assert.ok(
+          events.some((event) => event.type === type),
+          type,
+        );
+      });
+    }
+    await expectEvent("view");
+    await expectEvent("impression");
+    await links.first().click();
+    await expectEvent("click");
+  });
+}

@@ -24,6 +24,10 @@ const RATINGS_OUTWEIGH_CHOICES: &str = "ratings.outweigh_choices";
 const VARIANT_ASSOCIATIONS: &str = "variant_associations";
 const SEQUENCE_STATUS: &str = "sequence.status";
 const SIMILARITY_WEIGHT_PREFIX: &str = "similar.weight.";
+const SELECTION_POSITIVES: &str = "selection.positives";
+const SELECTION_REUSES: &str = "selection.reuses";
+const TREES_WITHIN_VISIT: &str = "selection.trees.within_visit";
+const TREES_AT_VISIT_START: &str = "selection.trees.visit_start";
 
 type MetricsByName = BTreeMap<String, f64>;
 
@@ -44,6 +48,25 @@ pub struct JobChoices {
     pub sequence_model: Option<SequenceStatus>,
     /// The fitted parameters of similar items by name, or nothing if they keep their defaults.
     pub similarity_weights: BTreeMap<String, f32>,
+    /// `None` if the next job must select the ranker, the sequence model and the half-life again.
+    pub selection: Option<ModelSelection>,
+}
+
+/// A cross-validation that has found a learned ranker better than fixed weights. Later jobs can reuse its results.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ModelSelection {
+    pub trees: TreeSelection,
+    /// The size of the data on which it was made, including the held-out positives.
+    pub positives: u64,
+    /// The number of jobs that have reused it, including this one.
+    pub reuse_count: u8,
+}
+
+/// The kinds of requests for which boosted trees improve the ranker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TreeSelection {
+    pub within_visit: bool,
+    pub visit_start: bool,
 }
 
 /// The counts from which a version's goal follows, together with the schema.
@@ -131,6 +154,14 @@ impl JobChoices {
             with_prefix(metrics, ANCILLARY_PRODUCT_PREFIX).map(|(value, share)| (product_id_for_value(value), share));
         let ancillary_items = items.chain(products).filter_map(|(id, share)| Some(AncillaryItem { id: id?, share }));
 
+        let selection = count(SELECTION_POSITIVES).map(|positives| ModelSelection {
+            trees: TreeSelection {
+                within_visit: metrics.contains_key(TREES_WITHIN_VISIT),
+                visit_start: metrics.contains_key(TREES_AT_VISIT_START),
+            },
+            positives,
+            reuse_count: count(SELECTION_REUSES).unwrap_or(0) as u8,
+        });
         let outweighs_likes = metrics.contains_key(RATINGS_OUTWEIGH_CHOICES);
         let similarity_weights = with_prefix(metrics, SIMILARITY_WEIGHT_PREFIX);
         JobChoices {
@@ -145,6 +176,7 @@ impl JobChoices {
             variant_associations: count(VARIANT_ASSOCIATIONS).unwrap_or(0),
             sequence_model: count(SEQUENCE_STATUS).and_then(SequenceStatus::from_number),
             similarity_weights: similarity_weights.map(|(name, weight)| (name.to_owned(), weight as f32)).collect(),
+            selection,
         }
     }
 
@@ -161,6 +193,10 @@ impl JobChoices {
             (RATINGS_OUTWEIGH_CHOICES, self.do_ratings_outweigh_likes().then_some(1.0)),
             (VARIANT_ASSOCIATIONS, unless_zero(self.variant_associations)),
             (SEQUENCE_STATUS, self.sequence_model.map(|status| f64::from(status as u8))),
+            (SELECTION_POSITIVES, self.selection.map(|selection| selection.positives as f64)),
+            (SELECTION_REUSES, self.selection.and_then(|selection| unless_zero(selection.reuse_count.into()))),
+            (TREES_WITHIN_VISIT, self.selection.and_then(|selection| selection.trees.within_visit.then_some(1.0))),
+            (TREES_AT_VISIT_START, self.selection.and_then(|selection| selection.trees.visit_start.then_some(1.0))),
         ];
         let mut metrics = MetricsByName::new();
         metrics.extend(single_values.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
@@ -244,6 +280,9 @@ mod tests {
             ("ratings.weight", 8.0),
             ("recent_likes.cart", 70.0),
             ("reported_purchases", 20.0),
+            ("selection.positives", 250_000.0),
+            ("selection.reuses", 3.0),
+            ("selection.trees.visit_start", 1.0),
             ("sequence.status", 2.0),
             ("similar.weight.same.seller", 1.5),
             ("variant_associations", 12.0),

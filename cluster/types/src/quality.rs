@@ -183,6 +183,9 @@ impl RegisteredModel {
         notes.push(format!("algorithm: {title}"));
         notes.extend(imported_ranker::describe(&self.metrics).or_else(|| self.describe_ranker()));
         notes.extend(self.choices().sequence_model.and_then(|status| sequence::describe(&self.metrics, status)));
+        if self.choices().selection.is_some_and(|selection| selection.reuse_count > 0) {
+            notes.push("an earlier job chose whether trees and a sequence model help".to_owned());
+        }
         notes.extend(scoring::describe(&self.metrics, self.choices()));
         Some(notes.join("; "))
     }

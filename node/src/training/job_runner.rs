@@ -26,6 +26,7 @@ use docent_train::{
 use docent_types::codec::FORMAT_VERSION;
 use docent_types::collection::{CollectionState, CollectionView};
 use docent_types::comparison::{CandidateModel, Comparison};
+use docent_types::job_choices::JobChoices;
 use docent_types::metadata::{ClusterMetadata, JobProgress, JobState, ModelPart, ProgressSample, TrainingJob};
 use docent_types::model_import::{ModelImportKind, SEEN_HOLDOUT_METRIC};
 use docent_types::quality::{BASELINE_METRICS, HOLDOUT_START_METRIC, LIVE_COMPARISON_METRICS};
@@ -329,6 +330,7 @@ impl JobRunner {
                 ranker: imported_input(&view, &job.settings, ModelImportKind::Ranker)?,
             },
             live_baseline: live_baseline(&view.collection, job, product_attribute),
+            live_choices: live_choices(&view.collection, job),
             assignment: input.assignment.clone(),
             checkpoints: Some(CheckpointPlan {
                 input_hash: self.checkpoint_input_hash(&input.snapshot_hash, job, view.cluster.format()),
@@ -524,6 +526,15 @@ fn live_baseline(
         trained_until_ms: live.settings.imports.trained_until_ms(),
         ratings: live.choices().ratings,
     })
+}
+
+/// Returns the live version's choices if they suit a job. Trials and candidates make their own, to be comparable.
+fn live_choices(collection: &CollectionState, job: &TrainingJob) -> Option<JobChoices> {
+    if job.comparison.is_some() || collection.is_study_trial(job) {
+        return None;
+    }
+    let live = collection.live_model().filter(|live| live.has_choices_for(&job.settings, job.schema_revision))?;
+    Some(live.choices().clone())
 }
 
 /// Converts the API's training settings to the trainer's.

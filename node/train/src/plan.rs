@@ -365,6 +365,8 @@ pub struct JobPlan {
     pub imports: ImportedInputs,
     /// The live version to compare the model with, if any.
     pub live_baseline: Option<LiveBaseline>,
+    /// The choices of the live version, if it has the same settings and schema. The algorithm may reuse some.
+    pub live_choices: Option<JobChoices>,
     pub assignment: WorkerAssignment,
     /// If `None`, a failed attempt must restart from the beginning.
     pub checkpoints: Option<CheckpointPlan>,

@@ -23,7 +23,7 @@ pub enum SequenceStatus {
     Disabled = 0,
     /// It was trained, and is part of the version.
     Kept = 1,
-    /// It was trained, and did not improve the ranking of held-out events.
+    /// It did not improve the ranking of held-out events, in this job or in the one whose choices it reuses.
     Dropped = 2,
     /// It was skipped because too few events have an order.
     TooFewEvents = 3,
@@ -41,15 +41,17 @@ impl SequenceStatus {
 
 /// Says whether the sequence model was kept, dropped or skipped, and why.
 pub(super) fn describe(metrics: &BTreeMap<String, f64>, status: SequenceStatus) -> Option<String> {
-    let [gain, error] = GAIN_METRICS.map(|name| metrics.get(name).copied().unwrap_or_default());
-    let gain = format!("{gain:+.4} ±{:.4}", SIGNIFICANCE_STANDARD_ERRORS * error);
+    let gain = match GAIN_METRICS.map(|name| metrics.get(name)) {
+        [Some(gain), error] => format!(": {gain:+.4} ±{:.4}", SIGNIFICANCE_STANDARD_ERRORS * error.unwrap_or(&0.0)),
+        [None, _] => String::new(),
+    };
     let outcome = match status {
         SequenceStatus::Disabled => "skipped, because its budget is 0".to_owned(),
         SequenceStatus::Kept => {
             let events = metrics.get(TRAINED_EVENTS).map(|count| format!(" on {count} events")).unwrap_or_default();
-            format!("kept, after {} epochs{events}: {gain}", metrics.get(EPOCHS)?)
+            format!("kept, after {} epochs{events}{gain}", metrics.get(EPOCHS)?)
         }
-        SequenceStatus::Dropped => format!("dropped, because it did not clearly improve the ranker: {gain}"),
+        SequenceStatus::Dropped => format!("dropped, because it did not clearly improve the ranker{gain}"),
         SequenceStatus::TooFewEvents => {
             format!("skipped, because {} ordered events are too few", metrics.get(ORDERED_EVENTS)?)
         }

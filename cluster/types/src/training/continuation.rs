@@ -194,7 +194,15 @@ impl RegisteredModel {
             .then(|| format!("version {version} goes back to a full run that is older than {FULL_RUN_HOURS} ({hours})"))
     }
 
-    /// Names something in which an incremental job differs from the job that trained this version.
+    /// Returns true if this version's choices were made for the same model and split as a job's, so that it may reuse
+    /// them. A job that keeps its examples or compares an imported ranker needs the whole replay.
+    pub fn has_choices_for(&self, settings: &TrainSettings, schema_revision: u64) -> bool {
+        let needs_whole_replay = settings.algorithm.keeps_examples() || settings.imports.ranker.is_some();
+        let has_same_split = settings.holdout == self.settings.holdout && settings.split == self.settings.split;
+        !needs_whole_replay && has_same_split && self.difference_from(settings, schema_revision).is_none()
+    }
+
+    /// Names something in which a job differs from the job that trained this version.
     fn difference_from(&self, settings: &TrainSettings, schema_revision: u64) -> Option<String> {
         let own = &self.settings;
         let can_replace_default = settings.algorithm.is_provisional && own.algorithm.values.contains_key(INCREMENTAL);

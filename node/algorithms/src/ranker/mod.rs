@@ -40,7 +40,7 @@ pub use travel_range::TravelSample;
 use docent_model::blend::Blend;
 use docent_scoring::{TermParameters, plan};
 use docent_train::message::AlgorithmMessage;
-use docent_types::job_choices::RatingChoice;
+use docent_types::job_choices::{RatingChoice, TreeSelection};
 use docent_types::quality::scoring;
 use features::ExtraFeature;
 use serde::{Deserialize, Serialize};
@@ -161,6 +161,8 @@ pub(crate) struct FittedRanker {
     pub(crate) ratings: Option<RatingChoice>,
     /// See [`docent_types::job_choices::JobChoices::popularity_half_life_hours`].
     pub(crate) popularity_half_life_hours: Option<u16>,
+    /// `None` unless a learned ranker has beaten the fixed weights.
+    pub(crate) selected_trees: Option<TreeSelection>,
 }
 
 impl FittedRanker {
@@ -173,6 +175,7 @@ impl FittedRanker {
             standalone_gains,
             ratings: None,
             popularity_half_life_hours: None,
+            selected_trees: None,
         }
     }
 

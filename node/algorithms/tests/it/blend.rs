@@ -146,8 +146,9 @@ async fn blend_phases_out_of_order_are_rejected() {
     let key = SessionKey { job: 1, job_epoch: 1, restart: 0, run: 1 };
     let items = open_and_shuffle(worker, key, &blend_plan(WorkerAssignment::single_node(1))).await;
     let load = CompositeRequest::LoadVersion { item_counts: items.clone(), keeps_parts: false };
-    let replay = CompositeRequest::Replay { item_counts: items };
-    for early in [CompositeRequest::AssembleParts, load, replay, CompositeRequest::FitRanker, CompositeRequest::Publish]
+    let replay = CompositeRequest::Replay { item_counts: items, reuses_choices: false };
+    for early in
+        [CompositeRequest::AssembleParts, load, replay, CompositeRequest::FitRanker(None), CompositeRequest::Publish]
     {
         let rejected = worker.handle(early.to_request(key)).await;
         assert!(matches!(rejected, Err(TrainError::OutOfOrder { .. })), "{rejected:?}");

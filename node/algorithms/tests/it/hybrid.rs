@@ -189,7 +189,7 @@ async fn train_and_capture_examples(data: &Arc<TestDataset>) -> (TrainingFixture
     let cluster = cluster.with_gate(Box::new(move |node, request| {
         let network = network.clone();
         let captured = captured.clone();
-        let virtual_workers = if matches!(phase(request), Some(CompositeRequest::FitRanker)) { 64 } else { 0 };
+        let virtual_workers = if matches!(phase(request), Some(CompositeRequest::FitRanker(_))) { 64 } else { 0 };
         Box::pin(async move {
             for virtual_worker in 0..virtual_workers {
                 let request = blob(

@@ -15,6 +15,7 @@ use docent_train::{
     message::{AlgorithmMessage, SessionKey},
     wire,
 };
+use docent_types::job_choices::{JobChoices, ModelSelection, TreeSelection};
 use docent_types::quality::sequence::{SequenceStatus, TRAINED_EVENTS};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -152,6 +153,31 @@ async fn a_hybrid_keeps_a_sequence_model_that_gains_also_after_a_worker_died_and
     let similarity = |item: &str| dot(&rows["item-240"], &rows[item]);
     assert!(similarity("item-0") > similarity("item-8") + 0.1, "{}", similarity("item-0"));
     assert!(dot(&rows["item-6"], &refitted_rows["item-6"]) > 0.9);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_on_slightly_grown_data_reuses_the_live_choices_and_fits_every_weight_again() {
+    let data = TestDataset::walks(600, 12, 20);
+    let plan = |assignment| with_settings(sequence_hybrid_plan(assignment), "trees=4");
+    let first = TrainingFixture::healthy(1, &data).run(plan(WorkerAssignment::single_node(1))).await.unwrap();
+    assert_eq!((status(&first), first.choices.selection), (SequenceStatus::Kept, None), "the data is small");
+
+    let trees = TreeSelection { within_visit: false, visit_start: false };
+    let selection = ModelSelection { trees, positives: first.counts.positives - 50, reuse_count: 2 };
+    let reuse = async |node_count, sequence_model| {
+        let live_choices = Some(JobChoices { selection: Some(selection), sequence_model, ..JobChoices::default() });
+        let plan = JobPlan { live_choices, ..plan(random_assignment(node_count, 0)) };
+        TrainingFixture::healthy(node_count, &data).run(plan).await.unwrap()
+    };
+    // The job is given nothing of the live model, so its weights can only come from its own data.
+    let kept = reuse(1, Some(SequenceStatus::Kept)).await;
+    assert_eq!(kept.choices.selection, Some(ModelSelection { reuse_count: 3, ..selection }));
+    assert_eq!((status(&kept), kept.metrics.get("sequence.gain")), (SequenceStatus::Kept, None));
+    assert_eq!((kept.metrics["ranker.enabled"], kept.metrics["ranker.trees"]), (1.0, 0.0));
+    assert_eq!(hashes(&reuse(3, Some(SequenceStatus::Kept)).await), hashes(&kept));
+
+    let dropped = reuse(1, Some(SequenceStatus::Dropped)).await;
+    assert_eq!((status(&dropped), dropped.metrics.get(TRAINED_EVENTS)), (SequenceStatus::Dropped, None));
 }
 
 #[tokio::test(start_paused = true)]

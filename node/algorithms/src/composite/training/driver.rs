@@ -8,6 +8,7 @@
 
 use super::buyer_sample::OrderSampleReport;
 use super::message::{CompositeBlob, CompositeRequest, SimilarityReport, StatisticsReport, chief_worker};
+use super::reused_choices::{ReusedChoices, new_selection};
 use super::statistics::VOCABULARY_ITEMS_METRIC;
 use crate::channels::Channel;
 use crate::channels::repeats::RepeatsChannel;
@@ -220,7 +221,7 @@ async fn train_sequence(
         job.fetch_blob(chief, previous.key, CompositeBlob::ParentSequenceGlobal.into()).await?
     } else if !job.is_evaluation_run(run) {
         evaluated.unwrap_or_default()
-    } else if should_train_sequence(job, previous.key).await? {
+    } else if should_train_sequence(job, previous).await? {
         return train_channel(job, run, saved).await.map(Some);
     } else {
         return Ok(None);
@@ -241,8 +242,12 @@ async fn train_sequence(
 }
 
 /// Decides whether a full job trains a sequence model, and records why.
-async fn should_train_sequence(job: &mut JobContext<'_>, open_session: SessionKey) -> Result<bool, TrainError> {
-    let request = CompositeRequest::CountSequenceEvents.to_request(open_session);
+async fn should_train_sequence(job: &mut JobContext<'_>, open_session: &ShuffledInput) -> Result<bool, TrainError> {
+    if reused_choices(job, open_session).is_some_and(ReusedChoices::drops_sequence_model) {
+        job.evaluation_results.choices.sequence_model = Some(SequenceStatus::Dropped);
+        return Ok(false);
+    }
+    let request = CompositeRequest::CountSequenceEvents.to_request(open_session.key);
     let [ordered_events] = job.broadcast_and_sum(&job.plan.assignment.user_nodes(), &request).await?[..] else {
         return Err(TrainError::Internal("the event counts have an unexpected length".into()));
     };
@@ -250,6 +255,11 @@ async fn should_train_sequence(job: &mut JobContext<'_>, open_session: SessionKe
     job.evaluation_results.choices.sequence_model = Some(status);
     job.evaluation_results.metrics.insert(sequence::ORDERED_EVENTS.to_owned(), ordered_events);
     Ok(status == SequenceStatus::Kept)
+}
+
+/// Returns the live version's choices that hold for the `input` of an evaluation run.
+fn reused_choices(job: &JobContext<'_>, input: &ShuffledInput) -> Option<ReusedChoices> {
+    ReusedChoices::new(job.plan.live_choices.as_ref()?, &input.counts)
 }
 
 /// Trains one channel, resuming from `saved` if that belongs to this run. The owners retain its parts in memory.
@@ -318,9 +328,11 @@ async fn fit_and_evaluate(
     let load = CompositeRequest::LoadVersion { item_counts: item_counts.clone(), keeps_parts: !will_retrain };
     job.exchange(&job.plan.assignment.nodes().into_iter().collect::<Vec<_>>(), &load.to_request(key)).await?;
     let span = PhaseProgressRange { phase: TrainingPhase::FitRanker, shares: 0.25..0.8 };
-    job.exchange_with_progress(&user_nodes, &CompositeRequest::Replay { item_counts }.to_request(key), span).await?;
+    let reused = reused_choices(job, &trained.input);
+    let replay = CompositeRequest::Replay { item_counts, reuses_choices: reused.is_some() };
+    job.exchange_with_progress(&user_nodes, &replay.to_request(key), span).await?;
     let ranker_worker = job.plan.assignment.ranker_worker();
-    let fitted: FittedRanker = call_worker(job, ranker_worker, key, CompositeRequest::FitRanker).await?;
+    let fitted: FittedRanker = call_worker(job, ranker_worker, key, CompositeRequest::FitRanker(reused)).await?;
     job.report_step_share(TrainingPhase::FitRanker, 1.0, None);
 
     job.report_progress(TrainingPhase::Evaluate, trained.trainer.epochs(), None);
@@ -333,6 +345,10 @@ async fn fit_and_evaluate(
     job.evaluation_results.metrics.extend(fitted.metrics);
     job.evaluation_results.choices.ratings = fitted.ratings;
     job.evaluation_results.choices.popularity_half_life_hours = fitted.popularity_half_life_hours;
+    job.evaluation_results.choices.selection = fitted.selected_trees.and_then(|trees| match reused {
+        Some(reused) => Some(reused.selection),
+        None => new_selection(trees, &trained.input.counts),
+    });
     job.evaluate(trained).await?;
     if channels.sections.get(SequenceChannel.name()).is_some() && !fitted.ranker.uses_sequence_model() {
         channels.sections.insert(SequenceChannel.name(), Bytes::new());

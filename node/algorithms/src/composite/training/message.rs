@@ -1,5 +1,6 @@
 //! The messages of a composite model's training job.
 
+use super::reused_choices::ReusedChoices;
 use crate::composite::similarity::fitted::SimilarityParameters;
 use crate::part::ChannelSections;
 use crate::ranker::ModelRanker;
@@ -37,9 +38,11 @@ pub enum CompositeRequest {
     Replay {
         /// The number of items in each virtual worker.
         item_counts: Vec<u32>,
+        /// True if the examples only have to fit the ranker, and not to select it.
+        reuses_choices: bool,
     },
     /// Asks the ranker worker to fit the ranker. The response is the fitted ranker.
-    FitRanker,
+    FitRanker(Option<ReusedChoices>),
     /// Gives a user worker the rankers with which to evaluate each half of its users.
     SetRankers([ModelRanker; 2]),
     /// Asks an owner to store its parts. The response is `Published`.

@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `driver` | the order of the phases |
+//! | `reused_choices` | what a job takes over from the live version |
 //! | `message` | the phases, and the blobs that workers pull from each other |
 //! | `worker` | one worker's side of the phases |
 //! | `retained` | the parts that an owner keeps from one run to the next |
@@ -40,6 +41,7 @@ mod replay;
 mod replay_points;
 mod retained;
 mod retained_bytes;
+mod reused_choices;
 mod shown_lists;
 mod spilled_examples;
 mod statistics;

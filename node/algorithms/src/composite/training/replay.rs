@@ -46,6 +46,8 @@ use std::sync::Arc;
 pub(super) const BLEND_USERS_PER_VIRTUAL_WORKER: u32 = 96;
 /// The same in a large catalog, where a search costs more. These are the users of the evaluation.
 pub(super) const PRUNED_BLEND_USERS_PER_VIRTUAL_WORKER: u32 = 64;
+/// A job that reuses choices halves its replay points, but not below this.
+const MIN_HALVED_POINTS: u32 = 4_096;
 /// The number of replay points that a user may have. It is the larger the fewer users there are.
 const POINTS_PER_USER: RangeInclusive<usize> = 3..=12;
 /// The number of users per batch for whom the vector channel's recall is measured, 128 to 256 in total.
@@ -72,6 +74,8 @@ pub(super) struct Replayer {
     pub(super) uses_imported_vectors: bool,
     /// `None` for a blend.
     pub(super) options: Option<Arc<LearnedRankerOptions>>,
+    /// True if the job selects no ranker. Fitting one needs only half as many points as showing that it is better.
+    pub(super) reuses_choices: bool,
 }
 
 /// The result of replaying some users.
@@ -269,7 +273,11 @@ impl Replayer {
 
     /// Chooses the replay points of a virtual worker from the first of its `rows`, and those of its cold-start users.
     fn select_points(&self, rows: &[usize], options: &LearnedRankerOptions) -> BTreeMap<usize, SelectedUser> {
-        let mut budget = options.replay_points.div_ceil(u32::from(VIRTUAL_WORKERS)) as usize;
+        let mut point_count = options.replay_points;
+        if self.reuses_choices {
+            point_count = point_count.min(MIN_HALVED_POINTS).max(point_count / 2);
+        }
+        let mut budget = point_count.div_ceil(u32::from(VIRTUAL_WORKERS)) as usize;
         let side = &self.evaluation.users.side;
         let mut timelines = rows.iter().map(|row| side.timelines.users.decode(*row));
         // A user whose likes have contexts is replayed twice at each point, so half as many points are enough.

@@ -25,6 +25,7 @@ use super::owners::RemoteOwners;
 use super::replay::{BLEND_USERS_PER_VIRTUAL_WORKER, PRUNED_BLEND_USERS_PER_VIRTUAL_WORKER, ReplayOutput, Replayer};
 use super::retained::{AssembledPart, RetainedParts, RetainingPartSink};
 use super::retained_bytes::RetainedBytes;
+use super::reused_choices::ReusedChoices;
 use super::shown_lists::ShownListSample;
 use super::spilled_examples::ExampleSpiller;
 use super::statistics::{ContextLikes, ItemSummary, fit_statistics};
@@ -497,7 +498,7 @@ impl CompositeWorker {
     }
 
     /// Replays a sample of this worker's users against the owners.
-    async fn replay(&self, numbering: &ItemNumbering) -> Result<(), TrainError> {
+    async fn replay(&self, numbering: &ItemNumbering, reuses_choices: bool) -> Result<(), TrainError> {
         let model = self.results.lock().model.clone().ok_or_else(too_early)?;
         let is_pruned = model.search_limits.is_pruned;
         let user_count = if is_pruned { PRUNED_BLEND_USERS_PER_VIRTUAL_WORKER } else { BLEND_USERS_PER_VIRTUAL_WORKER };
@@ -514,6 +515,7 @@ impl CompositeWorker {
             common_cut_ms: self.session.time_cut().map(|cut| cut.cut_ms),
             uses_imported_vectors: self.do_vectors_predate_holdout(),
             options: self.options.clone(),
+            reuses_choices,
         });
         for (virtual_worker, rows) in &replayer.evaluation.users.side.virtual_workers {
             let ReplayOutput { users, to_export, kept } =
@@ -555,7 +557,7 @@ impl CompositeWorker {
     }
 
     /// Pulls the examples of all user workers and fits the ranker.
-    async fn fit_ranker(&self) -> Result<TrainResponse, TrainError> {
+    async fn fit_ranker(&self, reused: Option<ReusedChoices>) -> Result<TrainResponse, TrainError> {
         let spiller = ExampleSpiller::default();
         let pulls = stream::iter(0..VIRTUAL_WORKERS)
             .map(|virtual_worker: u16| self.pull_examples(virtual_worker, spiller.clone()));
@@ -584,7 +586,9 @@ impl CompositeWorker {
             live: request.live_baseline.as_ref().and_then(|live| live.ratings),
         });
         let work = move || match options {
-            Some(options) => fit_ranker(users, &options, imported, ratings, threads, &stop),
+            Some(options) => {
+                fit_ranker(users, &options, reused.map(ReusedChoices::for_ranker), imported, ratings, threads, &stop)
+            }
             None => fit_blend(&users, &request.algorithm, ratings, threads),
         };
         let outcome = self.session.compute(work).await?;
@@ -593,7 +597,8 @@ impl CompositeWorker {
         fitted.metrics.extend(metrics);
         fitted.metrics.extend(fitted.ranker.term_metrics());
         if let Some(sample) = list_sample {
-            let (list_metrics, half_life_hours) = self.evaluate_lists(sample, fitted.cross_fitted.clone()).await?;
+            let (list_metrics, half_life_hours) =
+                self.evaluate_lists(sample, fitted.cross_fitted.clone(), reused).await?;
             fitted.metrics.extend(list_metrics);
             fitted.popularity_half_life_hours = half_life_hours;
         }
@@ -678,8 +683,10 @@ impl WorkerTrainer for CompositeWorker {
             CompositeRequest::LoadVersion { item_counts, keeps_parts } => {
                 self.load_version(ItemNumbering::new(&item_counts)?, keeps_parts).await?;
             }
-            CompositeRequest::Replay { item_counts } => self.replay(&ItemNumbering::new(&item_counts)?).await?,
-            CompositeRequest::FitRanker => return self.fit_ranker().await,
+            CompositeRequest::Replay { item_counts, reuses_choices } => {
+                self.replay(&ItemNumbering::new(&item_counts)?, reuses_choices).await?;
+            }
+            CompositeRequest::FitRanker(reused) => return self.fit_ranker(reused).await,
             CompositeRequest::SetRankers(rankers) => self.set_rankers(rankers)?,
             CompositeRequest::KeepExamples { has_sequence_model } => self.keep_examples(has_sequence_model).await?,
             CompositeRequest::Publish => return self.store_parts().await,

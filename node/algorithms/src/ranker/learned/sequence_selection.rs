@@ -47,9 +47,12 @@ fn candidates_mut(users: &mut [ReplayedUser]) -> impl Iterator<Item = &mut Packe
 /// the sequence features in NDCG, which is `None` if the version has no sequence model.
 ///
 /// They must raise NDCG, and lower the loss by more than one standard error, because NDCG alone is too noisy.
-pub(super) fn select_features(users: &mut [ReplayedUser]) -> ([VisitRankers; 2], Option<NdcgGain>) {
+/// Features that an earlier job has `already_kept` are not tested, and have no gain.
+pub(super) fn select_features(users: &mut [ReplayedUser], already_kept: bool) -> ([VisitRankers; 2], Option<NdcgGain>) {
     let rankers = fit_linear_halves(users, &default_weights().into());
-    if !candidates_mut(users).any(|packed| SEQUENCE_FEATURES.iter().any(|feature| packed.has_value(*feature))) {
+    if already_kept
+        || !candidates_mut(users).any(|packed| SEQUENCE_FEATURES.iter().any(|feature| packed.has_value(*feature)))
+    {
         return (rankers, None);
     }
     let with_features = CrossValidation::new(users, rankers);
@@ -94,7 +97,7 @@ mod tests {
             ReplayedUser { half: (number % 2) as u8, examples, replay_point_count: 1, ..ReplayedUser::default() }
         };
         let mut users: Vec<ReplayedUser> = (0..200).map(user).collect();
-        assert!(select_features(&mut users).1.is_some());
+        assert!(select_features(&mut users, false).1.is_some());
         candidates_mut(&mut users)
             .flat_map(|packed| packed.unpack())
             .all(|features| features[BuiltInFeature::SequenceNew as usize] != 0.0)

@@ -20,6 +20,7 @@ use docent_model::reduction_tree::TreeSum;
 use docent_model::tree_ensemble::TreeEnsemble;
 use docent_scoring::TermParameters;
 use docent_train::TrainError;
+use docent_types::job_choices::TreeSelection;
 use docent_types::quality::{LOGGED_EXAMPLE_METRICS, MIN_COMPARED_USERS, RANKER_METRICS, STANDALONE_SUFFIX, sequence};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -46,10 +47,18 @@ const STANDALONE_CHANNELS: [(&str, BuiltInFeature); 6] = [
     ("imported", BuiltInFeature::ImportedScore),
 ];
 
+/// What an earlier job's cross-validation has decided, in favour of a fitted ranker.
+#[derive(Clone, Copy)]
+pub(crate) struct RankerChoices {
+    pub(crate) trees: TreeSelection,
+    pub(crate) keeps_sequence_model: bool,
+}
+
 /// Corrects the examples for position bias, then fits and selects the ranker. `imported` trees then take its place.
 pub(crate) fn fit_ranker(
     mut users: Vec<ReplayedUser>,
     options: &LearnedRankerOptions,
+    reused: Option<RankerChoices>,
     imported: Option<TreeEnsemble>,
     ratings: Option<RatingPrior>,
     threads: usize,
@@ -67,8 +76,10 @@ pub(crate) fn fit_ranker(
             example.smooth_labels(LABEL_SMOOTHING);
         }
     }
-    let (linear_halves, sequence_gain) = sequence_selection::select_features(&mut users);
-    let mut fitted = select_ranker(&users, linear_halves, options.trees, threads, stop)?;
+    let keeps_sequence_model = reused.is_some_and(|reused| reused.keeps_sequence_model);
+    let (linear_halves, sequence_gain) = sequence_selection::select_features(&mut users, keeps_sequence_model);
+    let reused_trees = reused.map(|reused| reused.trees);
+    let mut fitted = select_ranker(&users, linear_halves, options.trees, reused_trees, threads, stop)?;
     let mut terms = TermParameters::default();
     if let ModelRanker::Learned(scorer) = &fitted.ranker {
         terms.freshness = Some(fit_freshness(scorer, &users, &mut fitted.metrics));
@@ -97,11 +108,13 @@ pub(crate) fn fit_ranker(
     use_imported_trees(fitted, trees, &users, threads)
 }
 
-/// Selects the ranker. `linear_halves` are the results of [`fit_linear_halves`].
+/// Selects the ranker. `linear_halves` are the results of [`fit_linear_halves`]. With `reused_trees`, an earlier job has
+/// shown where trees help and that fitting does, so the fitted ranker only must not be behind the fixed weights.
 fn select_ranker(
     all_users: &[ReplayedUser],
     linear_halves: [VisitRankers; 2],
     trees: u16,
+    reused_trees: Option<TreeSelection>,
     threads: usize,
     stop: &AtomicBool,
 ) -> Result<FittedRanker, TrainError> {
@@ -109,17 +122,20 @@ fn select_ranker(
     let defaults = VisitRankers::from(default_weights());
     let fit_half = |half: u8| {
         let tree_count = (trees + u16::from(half)) / 2;
-        add_trees(all_users, half, &linear_halves[usize::from(half)], tree_count, stop)
+        let kinds = reused_trees.unwrap_or(TreeSelection { within_visit: true, visit_start: true });
+        add_trees(all_users, half, &linear_halves[usize::from(half)], tree_count, kinds, stop)
     };
     let [first, second] = &parallel::map(threads, vec![0, 1], fit_half)[..] else {
         return Err(TrainError::Internal("the ranker was not fitted on two halves".into()));
     };
     let mut fitted = [first.clone()?, second.clone()?];
-    let mut losses = loss_by_user(&users, &fitted);
-    let kinds: &[&[bool]] =
-        if has_examples_of_both_kinds(all_users) { &[&[false], &[true]] } else { &[&[false, true]] };
-    for kinds in kinds {
-        keep_trees_if_useful(&users, &mut fitted, &mut losses, kinds);
+    if reused_trees.is_none() {
+        let mut losses = loss_by_user(&users, &fitted);
+        let kinds: &[&[bool]] =
+            if has_examples_of_both_kinds(all_users) { &[&[false], &[true]] } else { &[&[false, true]] };
+        for kinds in kinds {
+            keep_trees_if_useful(&users, &mut fitted, &mut losses, kinds);
+        }
     }
     let fitted_ndcg = ndcg_by_user(&users, &fitted);
 
@@ -130,7 +146,9 @@ fn select_ranker(
         if is_selected_by_loss { [defaults.clone(), defaults.clone()] } else { best_baseline(&users, threads) };
     let gain = ndcg_gain(&fitted_ndcg, &ndcg_by_user(&users, &baseline));
     let is_better = if is_selected_by_loss {
-        ndcg_gain(&loss_by_user(&users, &baseline), &losses).mean() > 0.0
+        ndcg_gain(&loss_by_user(&users, &baseline), &loss_by_user(&users, &fitted)).mean() > 0.0
+    } else if reused_trees.is_some() {
+        gain.mean() > 0.0
     } else {
         gain.is_significant()
     };
@@ -146,8 +164,12 @@ fn select_ranker(
     let mut metrics: BTreeMap<String, f64> = RANKER_METRICS.map(str::to_owned).into_iter().zip(values).collect();
     metrics.extend(standalone_metrics(&users));
     let replayed_examples: Vec<&RankingExample> = users.iter().flat_map(|user| user.retrieved_examples()).collect();
+    let selected_trees = use_fitted.then_some(TreeSelection {
+        within_visit: !ranker.within_visit.trees.is_empty(),
+        visit_start: !ranker.visit_start.trees.is_empty(),
+    });
     let learned = |ranker| ModelRanker::Learned(Box::new(LearnedScorer::new(ranker, &replayed_examples)));
-    Ok(FittedRanker::new(learned(ranker), cross_fitted.map(learned), metrics))
+    Ok(FittedRanker { selected_trees, ..FittedRanker::new(learned(ranker), cross_fitted.map(learned), metrics) })
 }
 
 /// Removes the trees of the rankers for some `kinds` of requests, unless they lower the loss by more than one standard
@@ -262,18 +284,21 @@ fn combine_halves(
     combined
 }
 
-/// Adds `trees` trees to each of the `linear` rankers that were fitted without `excluded_half`.
+/// Adds `trees` trees to the `linear` rankers for some `kinds` of requests, which were fitted without `excluded_half`.
 fn add_trees(
     users: &[ReplayedUser],
     excluded_half: u8,
     linear: &VisitRankers,
     trees: u16,
+    kinds: TreeSelection,
     stop: &AtomicBool,
 ) -> Result<VisitRankers, TrainError> {
     let (within_visit, at_start) = examples_by_kind(users, Some(excluded_half));
-    let within_visit = fit_boosted_trees(linear.within_visit.linear, &within_visit, trees, stop)?;
+    let count_if = |is_selected: bool| if is_selected { trees } else { 0 };
+    let within_visit =
+        fit_boosted_trees(linear.within_visit.linear, &within_visit, count_if(kinds.within_visit), stop)?;
     let visit_start = match at_start {
-        Some(examples) => fit_boosted_trees(linear.visit_start.linear, &examples, trees, stop)?,
+        Some(examples) => fit_boosted_trees(linear.visit_start.linear, &examples, count_if(kinds.visit_start), stop)?,
         None => within_visit.clone(),
     };
     Ok(as_served(users, VisitRankers { within_visit, visit_start }))

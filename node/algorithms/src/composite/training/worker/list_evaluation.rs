@@ -11,6 +11,7 @@ use crate::composite::training::list_sample::{HeldOutOrder, ListSample, WantedIt
 use crate::composite::training::message::CompositeBlob;
 use crate::composite::training::owner_index::ReplayQuery;
 use crate::composite::training::owners::{KnownItems, RemoteOwners, ScoredCandidates};
+use crate::composite::training::reused_choices::ReusedChoices;
 use crate::composite::training::timeline::into_batches;
 use crate::ranker::best_sellers::{BestSellers, PairedNdcg, compare_with_best_sellers};
 use crate::ranker::{ListKind, ModelRanker, RequestScorer};
@@ -43,6 +44,7 @@ impl CompositeWorker {
         &self,
         sample: Arc<ListSample>,
         rankers: [ModelRanker; 2],
+        reused: Option<ReusedChoices>,
     ) -> Result<(Vec<(String, f64)>, Option<u16>), TrainError> {
         let mut order_ndcgs = None;
         if self.options.is_some() {
@@ -55,7 +57,7 @@ impl CompositeWorker {
         let anonymity_threshold = schema.anonymity_threshold;
         let work = move || {
             let (mut metrics, half_life_hours) =
-                PopularReplay { sample: &sample, counts_goals, anonymity_threshold }.evaluate();
+                PopularReplay { sample: &sample, counts_goals, anonymity_threshold }.evaluate(reused);
             if let Some(served) = order_ndcgs {
                 let carts = sample.orders.iter().map(|order| (&*order.cart_item, &order.other_lines));
                 metrics.extend(compare_with_best_sellers(BOUGHT_TOGETHER, &score_item_pages(&sample, carts, served)));

@@ -3,6 +3,7 @@
 
 use super::ndcg;
 use crate::composite::training::list_sample::{ListSample, WantedItems};
+use crate::composite::training::reused_choices::ReusedChoices;
 use crate::ranker::best_sellers::{BestSellers, PairedNdcg, compare_with_best_sellers};
 use crate::ranker::learned::{MIN_REPLAYED_USERS, ndcg_gain};
 use docent_model::ranker::NDCG_CUTOFF;
@@ -30,10 +31,13 @@ pub(super) struct PopularReplay<'a> {
 
 impl PopularReplay<'_> {
     /// Returns the metrics of [`NEW_VISITORS`], and the half-life that serving is to use if it is not 0.
-    pub(super) fn evaluate(&self) -> (Vec<(String, f64)>, Option<u16>) {
+    pub(super) fn evaluate(&self, reused: Option<ReusedChoices>) -> (Vec<(String, f64)>, Option<u16>) {
         let goals = if self.counts_goals { self.sample.sales.as_slice() } else { &[] };
         let likes = PopularityReplay::new(&self.sample.popular_likes, goals, self.anonymity_threshold);
-        let half_life_hours = self.choose_half_life(&likes);
+        let half_life_hours = match reused {
+            Some(reused) => reused.popularity_half_life_hours.unwrap_or(0),
+            None => self.choose_half_life(&likes),
+        };
         let scores = self.score_new_visitors(&likes, PopularityDecay::from_half_life(half_life_hours));
         (compare_with_best_sellers(NEW_VISITORS, &scores), (half_life_hours > 0).then_some(half_life_hours))
     }
@@ -114,7 +118,7 @@ mod tests {
         }
         sample.popular_likes.clone_from(&sample.sales);
         let (metrics, half_life_hours) =
-            PopularReplay { sample: &sample, counts_goals: false, anonymity_threshold: 1 }.evaluate();
+            PopularReplay { sample: &sample, counts_goals: false, anonymity_threshold: 1 }.evaluate(None);
         (metrics.into_iter().collect(), half_life_hours)
     }
 

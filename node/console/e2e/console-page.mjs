@@ -6,7 +6,7 @@ import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import axe from "axe-core";
-import { chromium, firefox } from "playwright-core";
+import { chromium } from "playwright-core";
 
 /** The limit for any one wait. It is generous because the machine may be slow and busy. */
 export const TIMEOUT_MS = Number(process.env.DOCENT_BROWSER_TIMEOUT_MS ?? 180_000);
@@ -23,16 +23,11 @@ const SCREENSHOT_DIR = process.env.DOCENT_SCREENSHOTS;
 /** If set, the console's files come from this folder instead of the binary, which spares a build of that. */
 const BUNDLE_DIR = process.env.DOCENT_BUNDLE;
 
-function findBrowser(name) {
+export function findBrowser(name) {
   const candidates = process.env.PATH.split(delimiter).map((directory) => join(directory, name));
   const path = candidates.find(existsSync);
   assert.ok(path, `${name} is not on the PATH; \`make test-web\` installs it`);
   return path;
-}
-
-/** Starts Debian's Firefox, which lacks Playwright's patches and is therefore driven by WebDriver BiDi. */
-export function launchFirefox() {
-  return firefox.launch({ channel: "moz-firefox", executablePath: findBrowser("firefox-esr"), timeout: TIMEOUT_MS });
 }
 
 export function launchChromium() {

@@ -1,10 +1,19 @@
 // The console's snippets work in Firefox, on a shop's page with TLS and a strict content security policy.
 
 import assert from "node:assert/strict";
-import { launchFirefox, TIMEOUT_MS } from "../console-page.mjs";
+import puppeteer from "puppeteer-core";
+import { findBrowser, TIMEOUT_MS } from "../console-page.mjs";
 import { listen } from "../servers.mjs";
 import { eventually } from "../suite.mjs";
 import { TEAPOT } from "./shop.mjs";
+
+const LINKS = "docent-row[data-state=ready] >>> a";
+
+/** Playwright needs its own build of Firefox, whereas Puppeteer drives Debian's. */
+function launchFirefox() {
+  const executablePath = findBrowser("firefox-esr");
+  return puppeteer.launch({ browser: "firefox", executablePath, acceptInsecureCerts: true, timeout: TIMEOUT_MS });
+}
 
 export function testTag(deployment) {
   /** Creates a scenario's snippet, which the console withholds until the field `label` has a value. */
@@ -41,20 +50,18 @@ export function testTag(deployment) {
     pages.set("/cart", await createSnippet("cart", shopOrigin, "Products in the cart", "p10, p11"));
 
     await using firefox = await launchFirefox();
-    const context = await firefox.newContext({ ignoreHTTPSErrors: true });
-    context.setDefaultTimeout(TIMEOUT_MS);
-    const page = await context.newPage();
-    const links = page.locator("docent-row[data-state=ready] a");
+    const page = await firefox.newPage();
+    page.setDefaultTimeout(TIMEOUT_MS);
     const requests = [
       { scenario: "cart", item_ids: ["p10", "p11"] },
       { scenario: "product", item_id: TEAPOT.id },
     ];
     for (const request of requests) {
       await page.goto(`${shopOrigin}/${request.scenario}`);
-      await links.first().waitFor();
+      await page.waitForSelector(LINKS);
       const { items, fallback } = await backend.recommend(request);
       assert.equal(fallback, undefined);
-      const paths = await links.evaluateAll((elements) => elements.map((link) => link.pathname));
+      const paths = await page.$$eval(LINKS, (links) => links.map((link) => link.pathname));
       assert.deepEqual(
         paths,
         items.map(({ id }) => `/products/${id}`),
@@ -76,7 +83,7 @@ export function testTag(deployment) {
     }
     await expectEvent("view");
     await expectEvent("impression");
-    await links.first().click();
+    await page.locator(LINKS).click();
     await expectEvent("click");
   });
 }

@@ -172,8 +172,8 @@ export class ConsolePage {
   }
 
   /** Types into an item picker, and chooses the first suggestion whose title or id matches `name`. */
-  async pickItem(text, name, label = "Item") {
-    await this.page.getByRole("combobox", { name: label, exact: true }).fill(text);
+  async pickItem(text, name, label = "Item", scope = this.page) {
+    await scope.getByRole("combobox", { name: label, exact: true }).fill(text);
     await this.page.getByRole("listbox").getByRole("option", { name }).first().click();
   }
 

@@ -4046,6 +4046,7 @@ export interface components {
      *     }
      */
     ExplainPreviewRequest: {
+      as_browser?: boolean;
       draft?: components["schemas"]["Scenario"] | null;
       /** @description Id of the item to explain. */
       item_id: components["schemas"]["Id"];
@@ -5556,6 +5557,7 @@ export interface components {
      *     }
      */
     PreviewRequest: {
+      as_browser?: boolean;
       draft?: components["schemas"]["Scenario"] | null;
       request: components["schemas"]["RecommendRequest"];
       /**

@@ -5,7 +5,7 @@ import { eventually } from "../suite.mjs";
 import { CUSTOMER, RARE_PAIR, TEAPOT } from "./shop.mjs";
 
 /** Returns the ids of the items that a list links to. */
-async function listedIds(list) {
+export async function listedIds(list) {
   const hrefs = await list
     .getByRole("listitem")
     .getByRole("link")
@@ -31,7 +31,8 @@ export function testLists(deployment) {
   async function fetchListKinds({ page }) {
     const headers = { Authorization: `Bearer ${deployment.cluster.adminKey}` };
     const response = await page.request.get(`${deployment.url}v1/openapi.json`, { headers });
-    return (await response.json()).components.schemas.ListKind.enum;
+    // The double negation hides the enumeration from generators of clients.
+    return (await response.json()).components.schemas.ListKind.not.not.enum;
   }
 
   deployment.test("for every kind of list, the playground and the preview show what the scenario serves", async () => {
@@ -81,18 +82,17 @@ export function testLists(deployment) {
     await page.getByLabel("Start from a scenario").selectOption("best-sellers");
     const [first] = await servedIds({ scenario: "best-sellers", user_id: CUSTOMER });
     await button("Why not…").click();
-    await tab.pickItem(first, new RegExp(` ${first}$`));
+    await tab.pickItem(first, new RegExp(` ${first}$`), "Item", dialog);
     await dialog.getByText(/position 1\b/).waitFor();
   });
 
   deployment.test("a list's own product is explained as that, and not as seen", async () => {
-    const { page, button, dialog } = await deployment.open(`playground?item=${TEAPOT.id}`);
+    const { tab, page, button, dialog } = await deployment.open(`playground?item=${TEAPOT.id}`);
     const reasons = { similar: /the item (of the page|that the list is about)/, bought_together: /in the cart/ };
     for (const [kind, reason] of Object.entries(reasons)) {
       await page.getByLabel("Kind of list").selectOption(kind);
       await button("Why not…").click();
-      await dialog.getByRole("combobox").fill(TEAPOT.title);
-      await dialog.getByRole("option", { name: TEAPOT.title }).first().click();
+      await tab.pickItem(TEAPOT.title, TEAPOT.title, "Item", dialog);
       await dialog.getByText(reason).waitFor();
       await button("Close", dialog).click();
     }

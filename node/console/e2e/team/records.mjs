@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
-import { eventually } from "../suite.mjs";
 
 const AGENT = { roles: ["personal-data"] };
 const MERCHANDISER = { roles: ["catalog"] };
@@ -95,7 +94,7 @@ export function testRecords(deployment) {
 
   deployment.test("a customer's orders show none of Docent's own keys", async () => {
     const order = { user_id: "kim", order_id: "web-1", timestamp: new Date(), currency: "EUR", store: "north" };
-    await deployment.backend.orders.send({ ...order, session_id: "visit-1", lines: [{ item_id: "p1", paid: 9 }] });
+    await deployment.backend.orders.send({ ...order, updated_at: new Date(), lines: [{ item_id: "p1", paid: 9 }] });
     const { page } = await deployment.open("data/users/kim", AGENT);
     const line = page.getByRole("table", { name: "History" }).getByRole("row", { name: "purchase" });
     assert.match(await line.innerText(), /currency: EUR/);
@@ -106,7 +105,7 @@ export function testRecords(deployment) {
     "an item's page has its date and price as written, also for the id `..`, and Back keeps the search",
     async () => {
       await deployment.backend.items.putMany([
-        { item_id: "..", title: "Dots", published: "2026-03-01", attributes: { price: 13.5 } },
+        { item_id: "..", title: "Dots", published: "2026-03-01T00:00:00Z", attributes: { price: 13.5 } },
       ]);
       const { page, button, dialog, confirm } = await deployment.open("data/items", {
         ...MERCHANDISER,

@@ -39,19 +39,22 @@ export function testRoles(deployment) {
   for (const [role, expected] of Object.entries(EXPECTED_CONTROLS)) {
     deployment.test(`the role ${role} gets its controls, and is refused nothing`, async () => {
       await deployment.putScenarios({ "for-roles": { list: "similar" } });
-      const { tab, button, go } = await deployment.open("", { roles: [role] });
+      const { tab, page, button, go } = await deployment.open("", { roles: [role] });
       await button("Sign out").waitFor();
-      const offered = [];
       for (const [route, controls] of Object.entries(CONTROLS)) {
         await go(route);
+        for (const name of controls.filter((control) => expected.includes(control))) {
+          await button(name).first().waitFor();
+        }
+        // The playground asks for its list after a delay, and offers some controls only with it.
+        if (controls.includes("Copy as curl") && expected.includes("Copy as curl")) {
+          await page.getByRole("list", { name: "Items of List A" }).waitFor();
+        }
         await tab.waitUntilQuiet();
-        for (const name of controls) {
-          if ((await button(name).count()) > 0) {
-            offered.push(name);
-          }
+        for (const name of controls.filter((control) => !expected.includes(control))) {
+          assert.equal(await button(name).count(), 0, `${name} at ${route}`);
         }
       }
-      assert.deepEqual(offered, expected);
     });
   }
 }

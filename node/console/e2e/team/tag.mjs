@@ -5,6 +5,7 @@ import puppeteer from "puppeteer-core";
 import { findBrowser, TIMEOUT_MS } from "../console-page.mjs";
 import { listen } from "../servers.mjs";
 import { eventually } from "../suite.mjs";
+import { listedIds } from "./lists.mjs";
 import { TEAPOT } from "./shop.mjs";
 
 const LINKS = "docent-row[data-state=ready] >>> a";
@@ -32,7 +33,7 @@ export function testTag(deployment) {
     return snippet;
   }
 
-  deployment.test("a snippet needs its product or cart, and its row in Firefox is the scenario's", async () => {
+  deployment.test("a snippet needs its product or cart, and its row in Firefox is the playground's", async () => {
     const { backend, url } = deployment;
     const rules = { fallback: "popular", n: 3 };
     await deployment.putScenarios({
@@ -56,18 +57,26 @@ export function testTag(deployment) {
       { scenario: "cart", item_ids: ["p10", "p11"] },
       { scenario: "product", item_id: TEAPOT.id },
     ];
+    let shownIds;
     for (const request of requests) {
       await page.goto(`${shopOrigin}/${request.scenario}`);
       await page.waitForSelector(LINKS);
-      const { items, fallback } = await backend.recommend(request);
+      const ids = await page.$$eval(LINKS, (links) => links.map((link) => link.pathname.split("/").at(-1)));
+      const { items, fallback } = await backend.preview({ request, as_browser: true });
       assert.equal(fallback, undefined);
-      const paths = await page.$$eval(LINKS, (links) => links.map((link) => link.pathname));
       assert.deepEqual(
-        paths,
-        items.map(({ id }) => `/products/${id}`),
+        ids,
+        items.map(({ id }) => id),
       );
+      shownIds = ids;
     }
     assert.equal(await page.evaluate("document.cookie"), "");
+
+    const playground = await deployment.open(`playground?item=${TEAPOT.id}`);
+    await playground.page.getByLabel("Start from a scenario").selectOption("product");
+    await playground.page.getByLabel("As the script tag gets it").check();
+    await eventually(async () => assert.deepEqual(await listedIds(playground.region("List A")), shownIds));
+    await playground.page.close();
 
     // With consent the row reports the page's view, what is seen, and a click that leaves the page.
     await page.evaluate('document.documentElement.dataset.docentConsent = "granted"');

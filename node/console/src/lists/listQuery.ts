@@ -22,6 +22,7 @@ export interface ListQuery {
   request: RecommendRequest;
   /** Undefined for the live version. */
   version?: number;
+  as_browser?: boolean;
 }
 
 export interface ListSource {
@@ -29,6 +30,8 @@ export interface ListSource {
   /** The scenario that the rules stand for. */
   scenarioName?: string;
   version?: number;
+  /** Whether the list has the limits of the script tag's key, instead of being that of a shop's backend. */
+  isForTag?: boolean;
 }
 
 /** What each kind of list is about. Without it, a page gets the fallback or no row. */
@@ -62,7 +65,7 @@ export function findMissingInput({ list }: Scenario, view: PageView): "product" 
   return view.itemId || view.cart?.length ? undefined : "product";
 }
 
-export function buildListQuery({ rules, scenarioName, version }: ListSource, view: PageView): ListQuery {
+export function buildListQuery({ rules, scenarioName, version, isForTag }: ListSource, view: PageView): ListQuery {
   const { revision: _, ...draft } = rules;
   const request = {
     scenario: scenarioName,
@@ -71,7 +74,7 @@ export function buildListQuery({ rules, scenarioName, version }: ListSource, vie
     text: view.text?.trim() || undefined,
     at: view.at,
   };
-  return { draft, request, version };
+  return { draft, request, version, as_browser: isForTag || undefined };
 }
 
 /** Returns the options with which the script tag sends the same request. It knows the visitor by itself. */

@@ -19,7 +19,7 @@ export function CurlDialog({ query, onClose }: { query: ListQuery; onClose(): vo
       <p className="muted small">
         {request
           ? "This is the request that an application sends. Unlike the playground, it counts as shown and takes part in experiments."
-          : "Only a preview can name a model version or a scenario that is not saved, so this request is a preview too."}
+          : "Only a preview can have this model version, these unsaved rules or the script tag’s limits, so this request is a preview too."}
         {needsKey && (
           <>
             {" "}

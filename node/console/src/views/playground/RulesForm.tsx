@@ -6,6 +6,7 @@ import { useState } from "react";
 import { useScenarios, useServableModels } from "@/api/choices";
 import { toFieldError } from "@/api/fieldErrors";
 import { capitalize } from "@/lib/format";
+import { ForTagCheckbox } from "@/lists/ForTagCheckbox";
 import { Button, IconButton, SelectField, SliderField, TextField } from "@/ui";
 import { PeriodBadge } from "@/views/scenarios/PeriodBadge";
 import { describeScenario } from "@/views/scenarios/wording";
@@ -77,6 +78,10 @@ export function RulesForm({ list, settings, onChange }: RulesFormProps) {
           />
         ))}
       </div>
+      <ForTagCheckbox
+        isChecked={settings.isForTag ?? false}
+        onChange={(isForTag) => onChange({ ...settings, isForTag })}
+      />
       <div className="row spread">
         <Button
           isSmall

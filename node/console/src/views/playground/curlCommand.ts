@@ -6,8 +6,8 @@ import { findChangedOptions } from "@/views/scenarios/changes";
 
 /** Returns the request with which an application gets the same list, or undefined if only a preview can. */
 export function toApplicationRequest(query: ListQuery, saved: Scenario | undefined): RecommendRequest | undefined {
-  const { draft, request, version } = query;
-  if (version !== undefined) {
+  const { draft, request, version, as_browser } = query;
+  if (version !== undefined || as_browser) {
     return undefined;
   }
   if (request.scenario !== undefined) {

@@ -13,10 +13,13 @@ import { useExampleUsers } from "@/catalog/useExampleUsers";
 import { formatPrice } from "@/lib/format";
 import { useDebounced } from "@/lib/useDebounced";
 import { FallbackLine } from "@/lists/FallbackLine";
-import { buildListQuery, findMissingInput, type PageView } from "@/lists/listQuery";
+import { ForTagCheckbox } from "@/lists/ForTagCheckbox";
+import { buildListQuery, findMissingInput, type ListSource, type PageView } from "@/lists/listQuery";
 import { Badge, Card, ErrorNotice, Loaded, Notice, type Tone } from "@/ui";
 import { ResponseNotices } from "@/views/playground/ResponseNotices";
 import { ItemField, SuggestingField, TimeField } from "./inputs";
+
+export interface PreviewSubject extends PageView, Pick<ListSource, "isForTag"> {}
 
 interface Preview extends RecommendResponse {
   /** What the kind of list needs and the viewer has not chosen. A visitor's page would send it. */
@@ -24,7 +27,7 @@ interface Preview extends RecommendResponse {
 }
 
 /** Puts a row that needs a product on the best seller's page, until the viewer chooses another product or none. */
-export function useExampleProduct(scenario: Scenario, chosen: PageView): PageView {
+export function useExampleProduct(scenario: Scenario, chosen: PreviewSubject): PreviewSubject {
   const needsProduct = findMissingInput(scenario, {}) === "product";
   const bestSellers = usePolled(
     ["example-product"],
@@ -36,10 +39,10 @@ export function useExampleProduct(scenario: Scenario, chosen: PageView): PageVie
 }
 
 /** Fetches a scenario's list once the typing has paused. The objects must keep their identity between renders. */
-export function usePreview(scenarioName: string, scenario: Scenario, subject: PageView): Polled<Preview> {
+export function usePreview(scenarioName: string, scenario: Scenario, subject: PreviewSubject): Polled<Preview> {
   const rules = useDebounced(scenario);
   const view = useDebounced(subject);
-  const query = buildListQuery({ scenarioName, rules }, view);
+  const query = buildListQuery({ scenarioName, rules, isForTag: view.isForTag }, view);
 
   async function fetchPreview(signal: AbortSignal): Promise<Preview> {
     return { ...(await client.preview(query, { signal })), missingInput: findMissingInput(rules, view) };
@@ -55,11 +58,11 @@ export function usePreview(scenarioName: string, scenario: Scenario, subject: Pa
 }
 
 interface PreviewCardProps {
-  subject: PageView;
+  subject: PreviewSubject;
   before: Polled<Preview>;
   /** Undefined while there are no unsaved changes. */
   after: Polled<Preview> | undefined;
-  onChange(subject: PageView): void;
+  onChange(subject: PreviewSubject): void;
 }
 
 export function PreviewCard({ subject, before, after, onChange }: PreviewCardProps) {
@@ -90,6 +93,10 @@ export function PreviewCard({ subject, before, after, onChange }: PreviewCardPro
           onChange={(at) => onChange({ ...subject, at })}
         />
       </div>
+      <ForTagCheckbox
+        isChecked={subject.isForTag ?? false}
+        onChange={(isForTag) => onChange({ ...subject, isForTag })}
+      />
       <div className="preview-lists">
         <PreviewList name={after ? "Before" : "Saved row"} list={before} other={after?.data} mark={LEAVES} />
         {after && <PreviewList name="After" list={after} other={before.data} mark={ENTERS} />}

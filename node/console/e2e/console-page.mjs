@@ -37,6 +37,8 @@ export function launchChromium() {
 }
 
 async function serveBundle(context) {
+  // Chromium takes a page that it has not loaded itself for a public one, which may not load pictures from loopback.
+  await context.grantPermissions(["local-network-access"]);
   await context.route(/\/assets\/[^/]+$/, (route) =>
     route.fulfill({ path: join(BUNDLE_DIR, "assets", route.request().url().split("/").at(-1)) }),
   );

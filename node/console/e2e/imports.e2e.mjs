@@ -248,12 +248,13 @@ describe("a shop's tables", () => {
   step("imports on the first click after an option was typed, and leaves a guessed column out", async () => {
     const file = await choose("days.csv", "user_id,item_id,type,date,amount\nola,tea,view,03/04/2024,7\n");
     await file.getByLabel("Value", { exact: true }).selectOption({ label: "No column" });
-    await file.getByText("More options").click();
-    await file.getByLabel("Format of dates").fill("%m/%d/%Y");
-    await file.getByLabel("Format of dates").press("Enter");
-    await file.getByRole("row", { name: /ola tea view – Mar 4, 2024/ }).waitFor();
+    await file.getByText("More options", { exact: true }).click();
+    await page.locator("[aria-busy=true]").waitFor({ state: "detached" });
     await file.getByLabel("Format of dates").fill("%d/%m/%Y");
-    await button("Import 1 file").click();
+    // Unlike a locator, the mouse does not wait for the button to be enabled.
+    await button("Import").scrollIntoViewIfNeeded();
+    const { x, y } = await button("Import").boundingBox();
+    await page.mouse.click(x + 10, y + 10);
     await page.getByText("Imported 1 file", { exact: true }).waitFor();
     const [event] = (await client.users.events("ola")).events;
     assert.deepEqual([new Date(event.timestamp).toISOString(), event.value], ["2024-04-03T00:00:00.000Z", undefined]);

@@ -20,7 +20,13 @@ export function testKeys(deployment) {
 
   deployment.test("the keys of `default` include the cluster's keys for web pages", async () => {
     await deployment.createKey({ name: "storefront", kind: "publishable" });
-    const { page, button, confirm } = await deployment.open("keys", { collection: "default" });
+    const { page, button, dialog, confirm } = await deployment.open("keys", { collection: "default" });
+    await button("Create key").click();
+    await dialog.getByLabel("Name").fill("app");
+    await dialog.getByRole("radio", { name: "Publishable" }).check();
+    await button("Create key", dialog).click();
+    await button("Done").click();
+    await button("Revoke app").waitFor();
     await button("Revoke storefront").click();
     assert.equal(await page.getByRole("row", { name: "bootstrap" }).count(), 0);
     await confirm("Revoke key");

@@ -38,7 +38,7 @@ export function testLists(deployment) {
   deployment.test("for every kind of list, the playground and the preview show what the scenario serves", async () => {
     const { tab, page, region, go, button } = await deployment.open("playground");
     const kinds = await fetchListKinds({ page });
-    const rules = { n: 3, filter: 'id != "p1"', pins: [{ item_id: "p22", position: 2 }] };
+    const rules = { n: 3, include_seen: true, filter: 'id != "p1"', pins: [{ item_id: "p22", position: 2 }] };
     await deployment.putScenarios(Object.fromEntries(kinds.map((list) => [list, { list, ...rules }])));
     const requestFor = (scenario) => ({ scenario, user_id: CUSTOMER, item_id: TEAPOT.id });
     const lengthOf = (kind) => (kind === "none" ? 0 : 3);
@@ -57,7 +57,7 @@ export function testLists(deployment) {
       await page.getByRole("heading", { level: 1, name: kind, exact: true }).waitFor();
       await page.getByLabel("For the user").fill(CUSTOMER);
       if (kind === "similar" || kind === "bought_together") {
-        await button("Choose another product").click();
+        await button("Choose another product", page.getByRole("group", { name: "On the page of" })).click();
       }
       await tab.pickItem(TEAPOT.title, TEAPOT.title, "On the page of");
       await expectServedList(region("Saved row"), requestFor(kind), lengthOf(kind));

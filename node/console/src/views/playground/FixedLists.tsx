@@ -56,11 +56,11 @@ async function previewRows(
   { n, explain }: Pick<RecommendRequest, "n" | "explain">,
   signal: AbortSignal,
 ): Promise<PageRow[]> {
-  const view = toPageView(subject, ["user", "item"]);
   const rows: PageRow[] = [];
   const shownIds: string[] = [];
   for (const list of ROW_KINDS) {
     const rules = { list, n };
+    const view = toPageView(subject, findMissingInput(rules, {}) === "product" ? ["user", "item"] : ["user"]);
     if (findMissingInput(rules, view) !== undefined) {
       continue;
     }

@@ -22,7 +22,7 @@ const URGENT_NOTE =
   /no timestamp found|(items|will) have no|look like orders|hold dates|give their format|needs the role|undo it by/;
 
 /** The notes on which of the orders' products the stored catalog has. */
-const CATALOG_NOTE = /^(the catalog has |most products will have no )/;
+const CATALOG_NOTE = /the catalog has [\d,]+ of |most products will have no /;
 
 /** Replaces the notes that a catalog, which is imported first, is about to make untrue. */
 export function withoutCatalogNotes(preview: ImportPreview): ImportPreview {

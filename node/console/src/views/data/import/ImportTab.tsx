@@ -8,6 +8,7 @@ import { DropZone } from "./DropZone";
 import { FileCard } from "./FileCard";
 import { addFiles, canImport, importQueue, isUploading, type QueuedFile, startImport, stopImport } from "./importQueue";
 import { PastImports } from "./PastImports";
+import { isOptionBeingTyped } from "./TextOption";
 
 export function ImportTab() {
   const entries = useStore(importQueue);
@@ -35,6 +36,9 @@ function ImportBar({ entries }: { entries: QueuedFile[] }) {
   const importedFiles = entries.filter((entry) => entry.upload?.state === "done");
   const isReading = entries.some((entry) => entry.isPreviewing && (!entry.preview || entry.checkedShare !== undefined));
 
+  // An option may make its file importable, and a disabled button would not even take the focus from its field.
+  const mayBecomeImportable = useStore(isOptionBeingTyped) || entries.some((entry) => entry.isPreviewing);
+
   if (entries.some(isUploading)) {
     return (
       <Notice title="Importing" action={<Button onClick={stopImport}>Stop</Button>}>
@@ -46,7 +50,12 @@ function ImportBar({ entries }: { entries: QueuedFile[] }) {
     return <ImportedNotice files={importedFiles} />;
   }
   const importButton = (
-    <Button variant="primary" isBusy={isReading} disabled={selectedCount === 0} onClick={startImport}>
+    <Button
+      variant="primary"
+      isBusy={isReading}
+      disabled={selectedCount === 0 && !mayBecomeImportable}
+      onClick={startImport}
+    >
       {selectedCount === 0 ? "Import" : `Import ${pluralize(selectedCount, "file")}`}
     </Button>
   );

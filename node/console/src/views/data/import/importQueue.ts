@@ -211,16 +211,13 @@ function waitForPreviews(): Promise<void> {
 /** Imports the selected files. It ends at the first file that fails, since later files may depend on it. */
 export async function startImport(): Promise<void> {
   const isChosen = (entry: QueuedFile) => entry.isSelected && canImport(entry);
-  const chosenIds = importQueue
-    .get()
-    .filter(isChosen)
-    .map(({ id }) => id);
-  // The click on "Import" also commits the option that was being typed, and its preview may find a problem.
+  // The click on "Import" also applies the option that was being typed, whose preview decides about its file.
+  const candidates = importQueue.get().filter((entry) => isChosen(entry) || (entry.isPreviewing && entry.preview));
   await waitForPreviews();
   if (runningImport !== undefined) {
     return;
   }
-  const entries = importQueue.get().filter((entry) => chosenIds.includes(entry.id) && isChosen(entry));
+  const entries = importQueue.get().filter((entry) => isChosen(entry) && candidates.some(({ id }) => id === entry.id));
   entries.sort((first, second) => importRank(first) - importRank(second) || first.id - second.id);
   for (const { id } of entries) {
     updateFile(id, { upload: { state: "waiting", rejectedLines: [], notes: [] } });

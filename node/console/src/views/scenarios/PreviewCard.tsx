@@ -27,14 +27,14 @@ interface Preview extends RecommendResponse {
 }
 
 /** Puts a row that needs a product on the best seller's page, until the viewer chooses another product or none. */
-export function useExampleProduct(scenario: Scenario, chosen: PreviewSubject): PreviewSubject {
-  const needsProduct = findMissingInput(scenario, {}) === "product";
+export function useExampleProduct(versions: Scenario[], chosen: PreviewSubject): PreviewSubject {
+  const needsProduct = versions.some((scenario) => findMissingInput(scenario, {}) === "product");
   const bestSellers = usePolled(
     ["example-product"],
     (signal) => client.preview({ request: { list: "popular", n: 1 } }, { signal }),
     { isReadOnce: true, isEnabled: useIsAllowed("preview_recommendations") && needsProduct },
   );
-  const exampleId = bestSellers.data?.items[0]?.id;
+  const exampleId = needsProduct ? bestSellers.data?.items[0]?.id : undefined;
   return useMemo(() => ({ itemId: exampleId, ...chosen }), [exampleId, chosen]);
 }
 

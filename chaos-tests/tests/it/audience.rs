@@ -105,6 +105,17 @@ fn check_new_item(client: &NodeClient) {
     let cursor = first_part["next_cursor"].as_str().unwrap();
     assert!(first_part["progress"].as_f64().unwrap() < 1.0, "{first_part}");
     assert_eq!(client.get(&format!("/v1/items/tea-0/users?cursor={cursor}")).unwrap().0, 400);
+
+    let mut part = must(client.get("/v1/items/gyokuro/users?n=10&scan_ms=1"));
+    let mut merged = part["users"].as_array().unwrap().clone();
+    while let Some(cursor) = part["next_cursor"].as_str() {
+        part = must(client.get(&format!("/v1/items/gyokuro/users?n=10&scan_ms=1&cursor={cursor}")));
+        merged.extend_from_slice(part["users"].as_array().unwrap());
+    }
+    let scores = |users: &[Value]| Vec::from_iter(users.iter().map(|user| user["score"].as_f64().unwrap()));
+    let mut merged_scores = scores(&merged);
+    merged_scores.sort_by(|a, b| b.total_cmp(a));
+    assert_eq!(merged_scores[..10], scores(&first_of_everybody[..10]), "the cursor's scores drop none of the best");
 }
 
 /// After the first response of a scan, six of its users become ineligible, another version goes live, and the node that

@@ -5,6 +5,8 @@
 //! all that is needed to continue, so any node can take over a scan. Every response is checked against the users'
 //! current state just before it is sent.
 
+mod score_histogram;
+
 use crate::RecommendHandlers;
 use docent_api::audience::{AudienceMember, AudienceParams, AudienceResponse};
 use docent_api::operations::Operation;
@@ -24,11 +26,14 @@ use docent_types::audience::{
     DEFAULT_AUDIENCE_SCAN_MS, DEFAULT_AUDIENCE_SIZE, MAX_AUDIENCE_PAGE_USERS, MAX_AUDIENCE_SCAN_MS, MAX_AUDIENCE_SIZE,
     size_with_replacements,
 };
+use docent_types::codec::FieldSince36;
 use docent_types::listing::{ListPosition, PAGE_BYTES, PageBudget};
 use docent_types::query::ScoredItem;
+use docent_types::upgrade::Feature;
 use docent_types::{Error, ErrorKind, ItemId, Keyspace, Result, SLOTS, UserId};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
+use score_histogram::ScoreHistogram;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,6 +45,9 @@ const USERS_PER_READ: usize = 128;
 /// The memory that is reserved for each user of a response, who is held once decoded and once encoded.
 const RESPONSE_BYTES_PER_USER: usize = 1 << 10;
 
+/// The longest cursor: a position with the longest id, and the scores.
+const MAX_CURSOR_BYTES: usize = 640 + score_histogram::MAX_CURSOR_BYTES;
+
 /// The progress of a scan, which is also the content of its cursor.
 #[derive(Serialize, Deserialize)]
 struct AudienceScanState {
@@ -48,11 +56,19 @@ struct AudienceScanState {
     position: ListPosition,
     scanned_users: u64,
     scored_users: u64,
+    /// The best scores of the earlier responses.
+    #[serde(with = "FieldSince36::<6>")]
+    earlier_scores: ScoreHistogram,
 }
 
 impl AudienceScanState {
     fn is_complete(&self) -> bool {
         self.position.slot.0 >= SLOTS
+    }
+
+    /// Returns the scores of the earlier responses and of `users`, as far as they matter to an audience of `size`.
+    fn scores_with(&self, users: &[ScoredUser], size: u32) -> ScoreHistogram {
+        self.earlier_scores.with_scores(users.iter().map(|user| user.score), size_with_replacements(size))
     }
 }
 
@@ -133,6 +149,9 @@ impl<'a> RecommendHandlers<'a> {
         let reservation = self.gateway.memory_budget().reserve(response_bytes, self.gateway.write_deadline()).await?;
         let eligible_ids = retry_after_splits(|| self.eligible_users(item_id, &user_ids)).await?;
         best_users.retain(|user| eligible_ids.contains(&user.user_id));
+        if self.gateway.newest_metadata().supports(Feature::BulkSearches) {
+            state.earlier_scores = state.scores_with(&best_users, size);
+        }
         best_users.truncate(size as usize);
 
         let mut ids = self.gateway.id_translator();
@@ -141,16 +160,19 @@ impl<'a> RecommendHandlers<'a> {
             users.push(AudienceMember { user_id: ids.present(IdKind::User, user_id.as_str())?, score });
         }
         reservation.hold_until_response_is_sent();
-        let cursors = ListCursorCodec::new(self.gateway, Operation::Audience);
         Ok(AudienceResponse {
             users,
             version: state.version,
             progress: f32::from(state.position.slot.0) / f32::from(SLOTS),
             scanned_users: state.scanned_users,
             scored_users: state.scored_users,
-            next_cursor: (!state.is_complete()).then(|| cursors.encode(&state)),
+            next_cursor: (!state.is_complete()).then(|| self.audience_cursors().encode(&state)),
             warnings: scan_warning(&state).into_iter().collect(),
         })
+    }
+
+    fn audience_cursors(self) -> ListCursorCodec {
+        ListCursorCodec::new(self.gateway, Operation::Audience).with_max_cursor_bytes(MAX_CURSOR_BYTES)
     }
 
     fn initial_scan_state(self, item_id: &ItemId, cursor: Option<&str>) -> Result<AudienceScanState> {
@@ -162,9 +184,10 @@ impl<'a> RecommendHandlers<'a> {
                 position: ListPosition::start_of_slot(0),
                 scanned_users: 0,
                 scored_users: 0,
+                earlier_scores: ScoreHistogram::default(),
             });
         };
-        let state: AudienceScanState = ListCursorCodec::new(self.gateway, Operation::Audience).decode(cursor)?;
+        let state: AudienceScanState = self.audience_cursors().decode(cursor)?;
         if state.item_fingerprint != item_fingerprint {
             return Err(Error::invalid("cursor", "cursor belongs to the audience of another item"));
         }
@@ -196,12 +219,8 @@ impl<'a> RecommendHandlers<'a> {
         let mut best_users: Vec<ScoredUser> = Vec::new();
         loop {
             let page = self.read_candidates(item_id, state).await?;
-            let scoring = CandidateScoring {
-                item_id,
-                version,
-                default_score: page.default_score,
-                min_kept_score: best_users.get(max_kept_users - 1).map(|last| last.score),
-            };
+            let min_kept_score = state.scores_with(&best_users, size).score_reached_by(size_with_replacements(size));
+            let scoring = CandidateScoring { item_id, version, default_score: page.default_score, min_kept_score };
             let scored: Vec<Option<ScoredUser>> = futures::stream::iter(page.candidates)
                 .map(|candidate| self.score_candidate(scoring, candidate))
                 .buffer_unordered(self.gateway.settings().audience_concurrency.clamp(1, USERS_PER_READ))
@@ -211,7 +230,8 @@ impl<'a> RecommendHandlers<'a> {
             state.scanned_users += page.scanned_users;
             state.scored_users += scored.iter().flatten().count() as u64;
 
-            best_users.extend(scored.into_iter().flatten());
+            let is_kept = |user: &ScoredUser| min_kept_score.is_none_or(|min_score| user.score >= min_score);
+            best_users.extend(scored.into_iter().flatten().filter(is_kept));
             best_users.sort_by(|a, b| b.score.total_cmp(&a.score).then_with(|| a.user_id.cmp(&b.user_id)));
             best_users.truncate(max_kept_users);
 

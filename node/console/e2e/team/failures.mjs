@@ -106,6 +106,7 @@ export function testFailures(deployment) {
   deployment.test("a node that hangs is shown as down, with links to the others for every role", async () => {
     const { cluster } = deployment;
     const url = `${cluster.nodeUrls[3]}/`;
+    await deployment.waitOnAllNodes(async (client) => assert.equal((await client.caller()).other_nodes?.length, 3));
     const operator = await open("cluster", { url, roles: ["operate"] });
     const merchandiser = await open("data/items", { url, roles: ["catalog"] });
     const ownTile = operator.page.getByRole("group", { name: /^Node \d+$/ }).filter({ hasText: "serves this page" });

@@ -42,10 +42,10 @@ function nameField(path: string): string {
   if (attribute !== undefined) {
     return `the attribute ${attribute}`;
   }
-  const entries = Array.from(path.matchAll(/(\w+)\[(\d+)\]/g), ([, list, index]) => {
-    return `${list!.replace(/ies$/, "y").replace(/s$/, "").replaceAll("_", " ")} ${Number(index) + 1}`;
+  const entries = Array.from(path.matchAll(/(\w+)\[(\d+)\]/g), ([, list = "", index]) => {
+    return `${list.replace(/ies$/, "y").replace(/s$/, "").replaceAll("_", " ")} ${Number(index) + 1}`;
   });
-  const leaf = path.split(".").at(-1)!;
+  const leaf = path.split(".").at(-1) ?? "";
   const own = leaf.endsWith("]") ? [] : [`the ${FIELD_NOUNS.get(leaf) ?? leaf.replaceAll("_", " ")}`];
   return [...own, ...entries.reverse()].join(" of ");
 }

@@ -75,7 +75,7 @@ export function EditItemDialog({ item, onClose }: { item: Item; onClose(): void 
 }
 
 function repeatsName(rows: AttributeRow[], index: number): boolean {
-  return rows.findIndex(({ name }) => name.trim() === rows[index]!.name.trim()) < index;
+  return rows.findIndex(({ name }) => name.trim() === rows[index]?.name.trim()) < index;
 }
 
 function AttributeFields({ rows, onChange }: { rows: AttributeRow[]; onChange(rows: AttributeRow[]): void }) {
@@ -83,6 +83,7 @@ function AttributeFields({ rows, onChange }: { rows: AttributeRow[]; onChange(ro
     <fieldset className="stack tight">
       <legend>Attributes</legend>
       {rows.map((row, index) => (
+        // biome-ignore lint/suspicious/noArrayIndexKey: a row's name changes while it is typed, so it is no key.
         <div key={index} className="setting-row">
           <TextField
             label={`Name of attribute ${index + 1}`}

@@ -56,12 +56,12 @@ fn every_kind_of_list_says_what_raised_each_row() {
     let ada = json!({ "user_id": "ada" });
     let cart = json!({ "list": "bought_together", "item_ids": ["tent", "pen"] });
     for (request, id, expected) in [
-        (&ada, "mat", "Often bought with TENT"),
-        (&ada, "hook", "Often bought with ROD"),
+        (&ada, "mat", "Bought together with TENT"),
+        (&ada, "hook", "Bought together with ROD"),
         (&ada, "fiasco", "Same author as solaris"),
         (&ada, "bag", "Popular"),
-        (&cart, "mat", "Often bought with TENT"),
-        (&cart, "ink", "Often bought with PEN"),
+        (&cart, "mat", "Bought together with TENT"),
+        (&cart, "ink", "Bought together with PEN"),
         (&json!({ "user_id": "ada", "candidates": ["tent"] }), "tent", "Bought before"),
         (&json!({ "user_id": "ada", "list": "buy_again" }), "rod", "Bought before"),
         (&json!({ "user_id": "ada", "pins": [{ "item_id": "emma", "position": 1 }] }), "emma", "Featured"),
@@ -95,7 +95,9 @@ fn every_kind_of_list_says_what_raised_each_row() {
         must(browser.post("/v1/recommend", &json!({ "user_id": "visitor", "explain": true })));
     }
 
-    assert!(cluster.run_cli(&["bought-together", "pen", "--explain"]).unwrap().contains("Often bought with PEN"));
+    assert!(cluster.run_cli(&["bought-together", "pen", "--explain"]).unwrap().contains("Bought together with PEN"));
+    let question = json!({ "item_id": "pen", "request": { "list": "bought_together", "item_ids": ["pen", "rod"] } });
+    assert_eq!(must(client.post("/v1/explain", &question))["message"], "it is in the cart that the list is for");
     assert!(cluster.run_cli(&["popular", "--explain"]).unwrap().contains("Popular"));
     assert!(must(client.get("/v1/onboarding?explain=true"))["items"][0]["main_reason"].is_object());
     assert!(must(client.get("/v1/popular"))["items"][0].get("main_reason").is_none());

@@ -53,7 +53,7 @@ macro_rules! reason_kinds {
 reason_kinds! {
     BoughtBefore: "bought_before", "Bought before";
     SeenBefore: "seen_before", "Seen before";
-    BoughtWith: "bought_with", "Often bought together";
+    BoughtWith: "bought_with", "Bought together";
     SameAttribute: "same_attribute", "Same attribute";
     SameCategory: "same_category", "Same category";
     History: "history", "Because of your history";

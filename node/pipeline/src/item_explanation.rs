@@ -4,6 +4,7 @@
 use crate::backend::PipelineBackend;
 use crate::context::QueryContext;
 use crate::exclusions::ExcludedItems;
+use crate::list_choice::page_and_cart;
 use crate::pipeline::{fill_page, find_fallback};
 use crate::report::QueryReport;
 use crate::rerankers;
@@ -202,6 +203,8 @@ fn find_exclusion(
         Finding::new(ExplainVerdict::Excluded, "the scenario's list is none, or the request lacks its item or user")
     } else if request.page_item_id.as_ref() == Some(item_id) {
         Finding::new(ExplainVerdict::Excluded, "it is the item of the page")
+    } else if is_excluded_as_cart_item(context, query, item_id) {
+        Finding::new(ExplainVerdict::Excluded, "it is in the cart that the list is for")
     } else if request.exclude_ids.contains(item_id) {
         Finding::new(ExplainVerdict::Excluded, "it is in exclude_ids")
     } else if request.candidates.as_ref().is_some_and(|candidates| !candidates.contains(item_id)) {
@@ -235,6 +238,18 @@ fn find_exclusion(
         Finding { clause: Some(failed.text.clone()), ..Finding::new(ExplainVerdict::Filtered, message) }
     };
     Some(finding)
+}
+
+/// Returns true if the request has the item in its cart, and the list therefore leaves it out. The only item of a list
+/// of similar items is no cart.
+fn is_excluded_as_cart_item(
+    context: &QueryContext<'_, impl PipelineBackend>,
+    query: &PreparedQuery,
+    item_id: &ItemId,
+) -> bool {
+    !matches!(&context.request.subject, QuerySubject::Similar(viewed_id) if viewed_id == item_id)
+        && query.excluded.contains(item_id)
+        && page_and_cart(context.sent_request, context.schema()).contains(item_id)
 }
 
 /// Computes the page and looks for the item on it. If it is not there, looks for it further down the ranking.

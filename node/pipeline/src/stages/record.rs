@@ -71,12 +71,14 @@ fn is_chosen_by_page(context: &QueryContext<'_, impl PipelineBackend>) -> bool {
         && (names_items || context.lists_own_history() || request.exclude_ids.len() > MAX_SIGNED_EXCLUSIONS)
 }
 
-/// Returns the origin under which the results count the list. Nobody sees a preview or an empty list.
+/// Returns the origin under which the results count the list. Nobody sees a preview or an empty list. Onboarding has
+/// no preview, so a request with `shown` set to false serves as one.
 fn origin_in_results(
     context: &QueryContext<'_, impl PipelineBackend>,
     items: &[RecommendedItem],
 ) -> Option<ListOrigin> {
-    if context.is_preview || items.is_empty() {
+    let is_onboarding_preview = context.is_onboarding() && context.rules.options.shown == Some(false);
+    if context.is_preview || is_onboarding_preview || items.is_empty() {
         return None;
     }
     // In an experiment on all requests, an arm's scenario is added to every row, and must not merge their results.

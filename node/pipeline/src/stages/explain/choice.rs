@@ -15,7 +15,7 @@ const MAX_NAMED_ITEMS: usize = 2;
 const MIN_SCORE_DROP: f32 = 0.02;
 /// The estimate from which the channels of a learned ranker clearly relate two items.
 const MIN_CLEAR_ESTIMATE: f32 = 0.5;
-/// The value of the feature `orders` for a typical edge, from which two items are often bought together.
+/// The value of the feature `orders` for a typical edge, from which shared orders are the reason.
 const MIN_ORDER_STRENGTH: f32 = 0.7;
 /// The contribution to a logit from which ranking features are a reason.
 const MIN_FEATURE_CONTRIBUTION: f32 = 0.5;
@@ -250,8 +250,9 @@ fn history_phrase(item: Option<&Item>, liked: Option<&Item>) -> &'static str {
     "Because of"
 }
 
+/// A single shared order can connect two items, so the text does not say how often they are bought together.
 fn bought_with(item: &RecommendedItem) -> MainReason {
-    naming(ReasonKind::BoughtWith, "Often bought with", &item.reasons, 1)
+    naming(ReasonKind::BoughtWith, "Bought together with", &item.reasons, 1)
 }
 
 /// Returns a reason whose text is `phrase` and the titles or ids of the first `limit` of `reasons`, if there are any.

@@ -299,6 +299,7 @@ impl CoordinatorHandler {
     ) -> Result<CoordinatorResponse> {
         self.proposer.check_leader()?;
         let now = self.clock.monotonic();
+        let mut warnings = Vec::new();
         let (command, moves, mut output) = self.leader_view.with_state_and_liveness(|state, liveness| {
             let command = placement_command(state.metadata(), change)?;
             let mut trial_state = state.clone();
@@ -306,6 +307,7 @@ impl CoordinatorHandler {
                 trial_state.apply(state.metadata().index + 1, command.clone().in_collection(self.collection))?;
             let planned = match change {
                 PlacementChange::Move { shard, from, to } => {
+                    warnings.extend(moves::rebalancing_warning(&self.policy, trial_state.metadata(), liveness, now));
                     vec![PlannedMove { shard, from: Some(from), to, cause: MoveCause::Command }]
                 }
                 PlacementChange::Cancel(_) | PlacementChange::Split(_) => Vec::new(),
@@ -325,7 +327,6 @@ impl CoordinatorHandler {
             _ => Vec::new(),
         };
         let metadata_index = self.leader_view.with_state(|state| state.metadata().index);
-        let mut warnings = Vec::new();
         if let PlacementChange::Drain(node) | PlacementChange::Remove(node) = change {
             warnings.extend(self.leader_view.with_state(|state| moves::no_spare_node_warning(state.metadata(), node)));
         }

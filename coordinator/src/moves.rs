@@ -221,6 +221,22 @@ pub(crate) fn no_spare_node_warning(metadata: &ClusterMetadata, leaving: NodeId)
     })
 }
 
+/// Warns if balancing will follow an operator's move, which `metadata` already has, and may take it back.
+pub(crate) fn rebalancing_warning(
+    policy: &PlannerPolicy,
+    metadata: &ClusterMetadata,
+    liveness: &LivenessTracker,
+    now: Duration,
+) -> Option<String> {
+    let desired = desired_moves(policy, metadata, liveness, now);
+    let is_unbalanced = desired.iter().any(|desired| desired.planned.cause == MoveCause::Balance);
+    (policy.auto_balance && is_unbalanced).then(|| {
+        "the nodes are not balanced after this move, so the cluster will move this replica back or move others; to \
+         keep it there, turn off the coordinators' setting `auto_balance`"
+            .to_owned()
+    })
+}
+
 /// Returns true if the shard has a leader whose committed membership matches the metadata.
 pub(crate) fn has_stable_leader(shard: &ShardPlacement, liveness: &LivenessTracker) -> bool {
     let membership = liveness.reported_membership(shard.id);

@@ -82,14 +82,15 @@ pub struct HealthProblem {
 impl From<health::HealthProblem> for HealthProblem {
     fn from(problem: health::HealthProblem) -> HealthProblem {
         let health::HealthProblem { kind, shard, member, message, .. } = problem;
+        let advice = kind.advice(shard.is_some());
         HealthProblem {
             kind,
             collection: None,
             shard: shard.map(|shard| shard.to_string()),
             member: member.map(|member| member.0),
             message,
-            fix: kind.fix().to_owned(),
-            title: Some(kind.title().to_owned()),
+            fix: advice.fix.to_owned(),
+            title: Some(advice.title.to_owned()),
             severity: Some(kind.severity()),
             alert: Some(kind.alert().to_owned()),
         }
@@ -370,5 +371,19 @@ impl ChangePlacementRequest {
                 return Err(docent_types::Error::invalid("action", message));
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_coordinator_gets_advice_about_coordinators() {
+        let problem = health::HealthProblem::new(HealthProblemKind::UnderReplicated, "coordinator 2 is down".into());
+        let HealthProblem { title, fix, .. } = problem.into();
+        assert!(title.unwrap().contains("coordinators"));
+        assert!(fix.contains("coordinators") && !fix.contains("add a node"), "{fix}");
+        assert!(HealthProblemKind::UnderReplicated.advice(true).fix.contains("add a node"));
     }
 }

@@ -349,6 +349,27 @@ pub struct HealthReport {
     pub migration_progress: BTreeMap<ShardId, u8>,
 }
 
+/// The heading of a problem, and what an operator should do about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProblemAdvice {
+    pub title: &'static str,
+    pub fix: &'static str,
+}
+
+impl HealthProblemKind {
+    /// Returns the advice for one problem of this kind, which may name a shard. An under-replicated group that is no
+    /// shard is that of the coordinators, which writes do not need and which another node would not help.
+    pub fn advice(self, names_shard: bool) -> ProblemAdvice {
+        if self == HealthProblemKind::UnderReplicated && !names_shard {
+            return ProblemAdvice {
+                title: "The coordinators cannot lose another member",
+                fix: "Restart the coordinators that are down. Queries and events do not need them.",
+            };
+        }
+        ProblemAdvice { title: self.title(), fix: self.fix() }
+    }
+}
+
 /// A condition that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HealthProblem {

@@ -216,6 +216,26 @@ fn a_removal_warns_until_a_node_can_take_the_replicas() {
 }
 
 #[test]
+fn a_move_warns_if_balancing_will_follow_it() {
+    let mut fixture = MovesFixture::placed(4);
+    let warning = |fixture: &MovesFixture, auto_balance: bool| {
+        let policy = PlannerPolicy { auto_balance, ..policy() };
+        rebalancing_warning(&policy, &fixture.metadata(), &fixture.liveness, MS(fixture.now))
+    };
+    assert_eq!(warning(&fixture, true), None);
+
+    // Four nodes share nine replicas, so a node with two cannot give one away.
+    let metadata = fixture.metadata();
+    let from = *metadata.nodes.keys().find(|node| fixture.load(**node) == 2).unwrap();
+    let shard = shards_on_node(&metadata, from).next().unwrap();
+    let old = shard.replicas.iter().find(|replica| replica.node == from).map(|replica| replica.id);
+    let to = *metadata.nodes.keys().find(|node| shard.replicas.iter().all(|replica| replica.node != **node)).unwrap();
+    fixture.log.expect_ok(CoordinatorCommand::BeginMove { shard: shard.id, old, to, cause: MoveCause::Command });
+    assert!(warning(&fixture, true).unwrap().contains("auto_balance"));
+    assert_eq!(warning(&fixture, false), None);
+}
+
+#[test]
 fn a_lost_replica_is_rebuilt_under_a_new_id() {
     let mut fixture = MovesFixture::placed(3);
     let shard = fixture.metadata().shards().next().unwrap().clone();

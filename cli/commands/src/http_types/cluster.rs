@@ -106,10 +106,11 @@ fn shard(shard: &v1::Shard) -> Result<Shard> {
 
 fn health_problem(problem: &v1::HealthProblem) -> Result<HealthProblem> {
     let kind: HealthProblemKind = parse_variant(&problem.kind)?;
+    let advice = kind.advice(!problem.shard.is_empty());
     Ok(HealthProblem {
         kind,
-        fix: kind.fix().to_owned(),
-        title: Some(kind.title().to_owned()),
+        fix: advice.fix.to_owned(),
+        title: Some(advice.title.to_owned()),
         severity: Some(kind.severity()),
         alert: Some(kind.alert().to_owned()),
         collection: non_empty(&problem.collection),

@@ -112,8 +112,11 @@ impl ModelComparison {
     fn verdict(&self) -> QualityVerdict {
         let ModelComparison { version, users, candidate_ndcg, baseline_ndcg, standard_error, exposure } = self;
         let margin = SIGNIFICANCE_STANDARD_ERRORS * standard_error;
+        // Only the difference is stated. On these few events, both versions have other figures than in their reports.
+        let difference = (candidate_ndcg - baseline_ndcg).abs();
+        let direction = if candidate_ndcg < baseline_ndcg { "below" } else { "above" };
         let mut text = format!(
-            "its {COMPARISON_METRIC} is {candidate_ndcg:.4}, against {baseline_ndcg:.4} for version {version} \
+            "its {COMPARISON_METRIC} is {difference:.4} {direction} that of version {version} \
              (margin +-{margin:.4}), measured on the events of {users} users since version {version} was trained"
         );
         if exposure.recommended_share >= 0.01 {
@@ -522,7 +525,7 @@ mod tests {
         assert!(
             catalog(0)
                 .held_back_reason(&grown(beside(0.17, 400.0)))
-                .is_some_and(|reason| reason.contains("against 0.2000 for version 5"))
+                .is_some_and(|reason| reason.contains("is 0.0300 below that of version 5"))
         );
     }
 

@@ -307,6 +307,7 @@ fn the_demo_shows_fitting_lists_before_and_after_it_kills_a_node() {
     let basket =
         format!("http://127.0.0.1:{base}/basket -b 'docent_visitor=abc; demo_basket=pop-up-tent|two-person-tent'");
     assert!(curl(basket.clone()).contains(r#"data-cart="pop-up-tent,two-person-tent""#));
+    assert!(curl(basket.clone()).contains(r#"data-remove="pop-up-tent""#));
     curl(format!("{basket} -X POST -H 'X-Order: 1'"));
     let ordered = curl(format!("{api_url}/users/publishable:abc/events"));
     assert!(ordered.contains("pop-up-tent") && ordered.contains("two-person-tent"), "{ordered}");

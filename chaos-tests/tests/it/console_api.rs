@@ -1,6 +1,6 @@
 //! Tests the parts of the API that exist for the console: the overview, the caller's roles, and previews.
 
-use crate::support::{eventually, must};
+use crate::support::{eventually, must, start_single_node};
 use docent_chaos::client::{NodeClient, item_ids};
 use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use serde_json::{Value, json};
@@ -35,6 +35,9 @@ fn the_overview_adds_up_all_nodes_and_names_a_dead_one_without_coordinators() {
     let mut cluster = TestCluster::start(&options).unwrap();
     let client = cluster.client(0);
     wait_for_counts(&client, 0, 0, 0);
+    eventually("the caller learns of the two other nodes", || {
+        must(client.get("/v1/caller"))["other_nodes"].as_array().is_some_and(|nodes| nodes.len() == 2)
+    });
 
     let events: Vec<Value> = (0..40).flat_map(|user| [like(user, 0), like(user, 1 + user % 4)]).collect();
     cluster.client(1).ingest(&events).unwrap();
@@ -139,4 +142,30 @@ fn a_preview_uses_the_chosen_version_needs_its_role_and_is_not_stored() {
         stored_lists().to_string().contains(shown_list["recommendation_id"].as_str().unwrap())
     });
     assert_eq!(stored_lists().as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn onboarding_that_is_not_shown_counts_in_no_results() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    client.ingest(&Vec::from_iter((0..20).map(|user| like(user, user % 4)))).unwrap();
+    eventually("onboarding has items", || !item_ids(&must(client.get("/v1/onboarding?shown=false"))).is_empty());
+
+    // Lists are counted in order, so the unseen ones would be there before this one.
+    must(client.get("/v1/popular"));
+    let count_lists = || must(client.get("/v1/results"))["total"]["lists"].as_u64().unwrap();
+    eventually("the shown list is counted", || count_lists() > 0);
+    assert_eq!(count_lists(), 1);
+}
+
+#[test]
+fn a_preview_as_a_browser_lacks_what_only_one_user_did() {
+    let cluster = start_single_node();
+    let client = cluster.client(0);
+    client.ingest(&[like(1, 1), like(2, 1), like(3, 2)]).unwrap();
+    let preview = |as_browser: bool| {
+        let body = json!({ "request": { "list": "popular" }, "as_browser": as_browser });
+        item_ids(&must(client.post("/v1/recommend:preview", &body)))
+    };
+    eventually("the likes are counted", || preview(false) == ["i1", "i2"] && preview(true) == ["i1"]);
 }

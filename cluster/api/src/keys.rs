@@ -197,6 +197,9 @@ pub struct Caller {
     pub operations: Vec<String>,
     /// Origins from which the console may load item pictures (`gateway.console_image_origins`).
     pub image_origins: Vec<String>,
+    /// Addresses for clients, `host:port`, of up to three other nodes that are up. They serve the same console.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_nodes: Vec<String>,
 }
 
 /// The id and name of the caller's API key.

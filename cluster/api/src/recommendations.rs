@@ -173,6 +173,9 @@ pub struct PreviewRequest {
     /// A scenario that is not saved. It takes the place of the one that the request names, which need not exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub draft: Option<Scenario>,
+    /// Makes the list as for a publishable key or a user token, which get only what at least two users did.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub as_browser: bool,
     pub request: RecommendRequest,
 }
 
@@ -191,6 +194,9 @@ pub struct ExplainPreviewRequest {
     /// A scenario that is not saved. It takes the place of the one that the request names, which need not exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub draft: Option<Scenario>,
+    /// Makes the list as for a publishable key or a user token, which get only what at least two users did.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub as_browser: bool,
     pub request: RecommendRequest,
 }
 

@@ -4046,6 +4046,7 @@ export interface components {
      *     }
      */
     ExplainPreviewRequest: {
+      /** @description Makes the list as for a publishable key or a user token, which get only what at least two users did. */
       as_browser?: boolean;
       draft?: components["schemas"]["Scenario"] | null;
       /** @description Id of the item to explain. */
@@ -5557,6 +5558,7 @@ export interface components {
      *     }
      */
     PreviewRequest: {
+      /** @description Makes the list as for a publishable key or a user token, which get only what at least two users did. */
       as_browser?: boolean;
       draft?: components["schemas"]["Scenario"] | null;
       request: components["schemas"]["RecommendRequest"];

@@ -39,17 +39,30 @@ pub(crate) struct GatewayBackend<'a> {
     /// Whether a read has found that an item shard of `view` has been split.
     has_met_split: AtomicBool,
     bulk_search: Option<BulkSearch>,
+    /// Whether the list is made as for a browser, whoever the caller is.
+    previews_browser: bool,
 }
 
 impl<'a> GatewayBackend<'a> {
     pub(crate) fn new(gateway: &'a Gateway, view: MetadataView) -> GatewayBackend<'a> {
-        GatewayBackend { gateway, view, has_met_split: AtomicBool::new(false), bulk_search: None }
+        GatewayBackend {
+            gateway,
+            view,
+            has_met_split: AtomicBool::new(false),
+            bulk_search: None,
+            previews_browser: false,
+        }
     }
 
     /// Makes this the backend of a request that is one of many, for which no end user waits.
     pub(crate) fn in_bulk(self) -> GatewayBackend<'a> {
         let is_supported = self.view.cluster_metadata.supports(Feature::BulkSearches);
         GatewayBackend { bulk_search: is_supported.then(BulkSearch::default), ..self }
+    }
+
+    /// Makes this the backend of a preview, which may ask for the limits of a browser's list.
+    pub(crate) fn for_preview(self, previews_browser: bool) -> GatewayBackend<'a> {
+        GatewayBackend { previews_browser, ..self }
     }
 
     /// Returns true if a result from this backend may lack the items of a shard that was split under it. The request
@@ -67,7 +80,7 @@ impl PipelineBackend for GatewayBackend<'_> {
     }
 
     fn is_browser(&self) -> bool {
-        self.gateway.principal().is_browser()
+        self.previews_browser || self.gateway.principal().is_browser()
     }
 
     fn bulk_search(&self) -> Option<BulkSearch> {

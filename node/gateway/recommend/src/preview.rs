@@ -13,12 +13,18 @@ use docent_types::{ItemId, Result, limits};
 use futures::future::BoxFuture;
 
 impl<'a> RecommendHandlers<'a> {
-    /// Returns the list that model `version` gives for a request. The default is the live version.
+    /// Returns the list that model `version` gives for a request. The default is the live version. With
+    /// `as_browser`, it is the list that a publishable key would get.
     ///
     /// # Errors
     /// Those of [`RecommendHandlers::recommend`]; `NotFound` for an unknown version; `Conflict` for one that is not
     /// loaded; `PermissionDenied` for a user or a version without the role `train`, `operate` or `reasons`.
-    pub fn preview(self, request: RecommendRequest, version: Option<u64>) -> BoxFuture<'a, Result<RecommendResponse>> {
+    pub fn preview(
+        self,
+        request: RecommendRequest,
+        version: Option<u64>,
+        as_browser: bool,
+    ) -> BoxFuture<'a, Result<RecommendResponse>> {
         Box::pin(async move {
             self.authorize_reasons(&request)?;
             let mut ids = self.gateway.id_translator();
@@ -32,7 +38,7 @@ impl<'a> RecommendHandlers<'a> {
                 let deadline = self.gateway.query_deadline(request.deadline_ms);
                 self.replace_product_ids(vec![&mut request], deadline).await;
                 loop {
-                    let backend = self.backend_for_requests(&[&request], deadline).await?;
+                    let backend = self.backend_for_requests(&[&request], deadline).await?.for_preview(as_browser);
                     let context = preview_context(&backend, &request, version, deadline)?;
                     let _permit = self.gateway.acquire_list_permit(context.page_size(), deadline).await?;
                     let result = docent_pipeline::recommend(&context).await;
@@ -56,6 +62,7 @@ impl<'a> RecommendHandlers<'a> {
         self,
         request: RecommendRequest,
         version: Option<u64>,
+        as_browser: bool,
         item_id: ItemId,
     ) -> BoxFuture<'a, Result<ItemExplanation>> {
         Box::pin(async move {
@@ -70,7 +77,7 @@ impl<'a> RecommendHandlers<'a> {
                 let deadline = self.gateway.query_deadline(request.deadline_ms);
                 self.replace_product_ids(vec![&mut request], deadline).await;
                 loop {
-                    let backend = self.backend_for_requests(&[&request], deadline).await?;
+                    let backend = self.backend_for_requests(&[&request], deadline).await?.for_preview(as_browser);
                     let context = preview_context(&backend, &request, version, deadline)?;
                     // Finding the item's rank may require a list of the maximum length.
                     let _permit = self.gateway.acquire_list_permit(limits::MAX_RESPONSE_ITEMS, deadline).await?;

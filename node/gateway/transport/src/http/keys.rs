@@ -12,6 +12,9 @@ use docent_api::keys::{
 use docent_api::operations::Operation;
 use docent_gateway::identity::person::active_collections;
 
+/// The console offers this many other nodes when its own fails.
+const MAX_OTHER_NODES: usize = 3;
+
 pub(super) async fn create(
     State(app): State<HttpState>,
     StrictJson(body): StrictJson<CreateKeyRequest>,
@@ -44,6 +47,8 @@ pub(super) async fn caller(
         name: person.name.clone(),
         collections: active_collections(person, &metadata.collections).iter().map(ToString::to_string).collect(),
     });
+    let local_node_id = app.gateway.router().local_node_id;
+    let other_nodes = metadata.nodes.values().filter(|node| node.is_alive && node.id != local_node_id);
     Ok(axum::Json(Caller {
         are_keys_required,
         key: principal.key().map(|key| CallerKey { id: key.id.to_string(), name: key.name.clone() }),
@@ -52,5 +57,6 @@ pub(super) async fn caller(
         roles: principal.roles.names(),
         operations: allowed_operations.map(|operation| operation.name().to_owned()).collect(),
         image_origins: app.gateway.settings().console_image_origins.clone(),
+        other_nodes: other_nodes.take(MAX_OTHER_NODES).map(|node| node.query_addr.clone()).collect(),
     }))
 }

@@ -214,9 +214,9 @@ pub(super) async fn preview(
     StrictJson(body): StrictJson<recommendations::PreviewRequest>,
 ) -> Result<Response, HttpError> {
     let request = to_request_with_draft(body.request, body.draft)?;
-    let response =
-        short_deadline::run(&app, request.deadline_ms, app.gateway.recommendations().preview(request, body.version))
-            .await?;
+    let deadline_ms = request.deadline_ms;
+    let query = app.gateway.recommendations().preview(request, body.version, body.as_browser);
+    let response = short_deadline::run(&app, deadline_ms, query).await?;
     Ok(to_json_response(&app, response))
 }
 
@@ -226,7 +226,7 @@ pub(super) async fn explain_preview(
 ) -> JsonResult<recommendations::Explanation> {
     let request = to_request_with_draft(body.request, body.draft)?;
     let deadline_ms = request.deadline_ms;
-    let query = app.gateway.recommendations().explain_preview(request, body.version, body.item_id);
+    let query = app.gateway.recommendations().explain_preview(request, body.version, body.as_browser, body.item_id);
     let explanation = short_deadline::run(&app, deadline_ms, query).await?;
     let schema = app.gateway.current_schema();
     Ok(axum::Json(recommendations::Explanation::new(explanation, &schema.attributes.items)))

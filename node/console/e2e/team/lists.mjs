@@ -88,14 +88,16 @@ export function testLists(deployment) {
 
   deployment.test("a list's own product is explained as that, and not as seen", async () => {
     const { tab, page, button, dialog } = await deployment.open(`playground?item=${TEAPOT.id}`);
-    const reasons = { similar: /the item (of the page|that the list is about)/, bought_together: /in the cart/ };
-    for (const [kind, reason] of Object.entries(reasons)) {
-      await page.getByLabel("Kind of list").selectOption(kind);
+    async function expectExplanation(text) {
       await button("Why not…").click();
       await tab.pickItem(TEAPOT.title, TEAPOT.title, "Item", dialog);
-      await dialog.getByText(reason).waitFor();
+      await dialog.getByText(text).waitFor();
       await button("Close", dialog).click();
     }
+    await expectExplanation("It is the item of the page");
+    await page.getByLabel("Kind of list").selectOption("bought_together");
+    await tab.pickItem("Green plate", "Green plate");
+    await expectExplanation("It is in the cart");
   });
 
   deployment.test("a reason does not call one shared order often", async () => {

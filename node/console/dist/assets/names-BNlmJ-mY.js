@@ -1,1 +1,0 @@
-var e={required:!0,maxLength:64,pattern:`[a-z0-9_\\-]+`,title:`Lower-case letters, digits, - and _`};export{e as t};

@@ -1,1 +1,0 @@
-import{G as e,V as t,q as n}from"./ui-DKF0OUmS.js";function r(r){let i=t(`get_item`);return e([`item`,r],e=>n.items.get(r,{signal:e}),{intervalMs:!1,isEnabled:i}).data}export{r as t};

@@ -10,7 +10,7 @@ import { promisify } from "node:util";
 import { DocentClient } from "../../../clients/typescript/dist/node.js";
 import { BINARY, LocalCluster } from "../../../clients/typescript/scripts/local-cluster.mjs";
 import { ConsolePage, launchChromium, TIMEOUT_MS } from "./console-page.mjs";
-import { setUpSuite, stepsIn } from "./suite.mjs";
+import { eventually, setUpSuite, stepsIn } from "./suite.mjs";
 import { ods, xlsx, zip } from "./workbooks.mjs";
 
 const ORDER_HEADER = "order_id,customer_id,sku,quantity,price,currency,status,created_at";
@@ -246,7 +246,7 @@ describe("a shop's tables", () => {
   });
 
   step("imports on the first click after an option was typed, and leaves a guessed column out", async () => {
-    const file = await choose("days.csv", "user_id,item_id,type,date,amount\nola,tea,view,03/04/2024,7\n");
+    const file = await choose("days.csv", "user_id,item_id,type,date,amount\nola,oat,view,03/04/2024,7\n");
     await file.getByLabel("Value", { exact: true }).selectOption({ label: "No column" });
     await file.getByText("More options", { exact: true }).click();
     await page.locator("[aria-busy=true]").waitFor({ state: "detached" });
@@ -287,6 +287,8 @@ describe("a shop's tables", () => {
     await importFiles(2);
 
     const read = async () => [await client.items.get("tea"), await client.users.events("ida")];
+    // An item's events are counted in the background.
+    await eventually(async () => assert.equal((await client.items.get("tea")).events, 1));
     const uploaded = await read();
     assert.equal(uploaded[1].events.length, 2);
     await runCommand("import", "shop.xlsx");

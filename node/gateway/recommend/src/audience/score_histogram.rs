@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The largest number of buckets. With more, the bound is tighter and the cursor longer.
-const MAX_BUCKETS: usize = 32;
+const MAX_BUCKETS: usize = 64;
 /// The most that a histogram adds to the text of a cursor.
 pub(super) const MAX_CURSOR_BYTES: usize = 12 * MAX_BUCKETS;
 
@@ -15,6 +15,12 @@ pub(super) const MAX_CURSOR_BYTES: usize = 12 * MAX_BUCKETS;
 struct ScoreBucket {
     min_score: f32,
     user_count: u32,
+}
+
+impl ScoreBucket {
+    fn joined_with(self, lower: ScoreBucket) -> ScoreBucket {
+        ScoreBucket { min_score: lower.min_score, user_count: self.user_count + lower.user_count }
+    }
 }
 
 /// Buckets of different users, by descending score.
@@ -29,20 +35,25 @@ impl ScoreHistogram {
         parts.extend(scores.map(|min_score| ScoreBucket { min_score, user_count: 1 }));
         parts.sort_by(|a, b| b.min_score.total_cmp(&a.min_score));
 
-        let full_count = kept_count.div_ceil(MAX_BUCKETS as u32);
+        // Single users are grouped first, because the search for the smallest buckets is quadratic.
+        let small_count = kept_count.div_ceil(2 * MAX_BUCKETS as u32);
         let mut buckets: Vec<ScoreBucket> = Vec::new();
         let mut total_count = 0;
         for part in parts {
             match buckets.last_mut() {
-                Some(last) if last.user_count < full_count => {
-                    *last = ScoreBucket { user_count: last.user_count + part.user_count, ..part };
-                }
+                Some(last) if last.user_count + part.user_count <= small_count => *last = last.joined_with(part),
                 _ => buckets.push(part),
             }
             total_count += part.user_count;
             if total_count >= kept_count {
                 break;
             }
+        }
+        while buckets.len() > MAX_BUCKETS {
+            let joined = |index: &usize| buckets[*index].joined_with(buckets[index + 1]);
+            let smallest = (0..buckets.len() - 1).min_by_key(|index| joined(index).user_count).unwrap_or(0);
+            buckets[smallest] = joined(&smallest);
+            buckets.remove(smallest + 1);
         }
         ScoreHistogram(buckets)
     }

@@ -1,8 +1,8 @@
 //! Lets a job take over the model selection of the live version, if the data has grown only a little since.
-//! See `docs/design/training.md#reusing-choices`.
 //!
-//! Only answers to questions such as "do trees help?" are taken over. Every weight is fitted anew, so the model holds
-//! nothing of a person who has been erased or has opted out.
+//! Showing that trees, a sequence model or a short memory of popular items help takes more replayed requests than
+//! fitting them, and the answers rarely change overnight. Only those answers are taken over. Keeping the ranker too
+//! would save more, but would keep what it learned from people who have since been erased or have opted out.
 
 use crate::ranker::learned::RankerChoices;
 use docent_train::plan::DatasetCounts;

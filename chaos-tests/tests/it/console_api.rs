@@ -164,7 +164,7 @@ fn a_preview_as_a_browser_lacks_what_only_one_user_did() {
     let client = cluster.client(0);
     client.ingest(&[like(1, 1), like(2, 1), like(3, 2)]).unwrap();
     let preview = |as_browser: bool| {
-        let body = json!({ "request": { "list": "popular" }, "as_browser": as_browser });
+        let body = json!({ "request": { "list": "popular", "window": "1d" }, "as_browser": as_browser });
         item_ids(&must(client.post("/v1/recommend:preview", &body)))
     };
     eventually("the likes are counted", || preview(false) == ["i1", "i2"] && preview(true) == ["i1"]);

@@ -82,8 +82,8 @@ const TUTORIAL_STEPS: &[(&str, &[&str])] = &[
 const SKIPPED: &[(&str, &str)] = &[
     ("make demo", "installs packages and builds Docent before it runs `docent demo`"),
     ("make test", "would run this test recursively"),
-    ("export PATH=\"$PWD/target/demo:$PATH\"", "this test sets PATH itself"),
     ("cargo install --locked --git URL docent", "needs a production build; `make test-install` runs it"),
+    ("export PATH=\"$PWD/target/demo:$PATH\"", "this test sets PATH itself"),
     ("make proof", "uses all cores for minutes; proof.rs runs a short version"),
     ("SABOTAGE=ack-before-quorum make proof", "needs a separate build with planted bugs"),
     (

@@ -20,7 +20,8 @@ fn main() {
     println!("cargo::rustc-env=DOCENT_BUILD_COMMIT={abbreviated}");
 }
 
-/// Links an object file and not an archive, in which the linker would not look for a symbol that jemalloc defines weakly.
+/// Compiles jemalloc's options and links them as an object file. From an archive the linker would not take them,
+/// because jemalloc has a weak default for their symbol.
 fn link_allocator_options() {
     let source = "src/allocator_options.c";
     println!("cargo::rerun-if-changed={source}");

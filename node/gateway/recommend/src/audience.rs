@@ -56,7 +56,7 @@ struct AudienceScanState {
     position: ListPosition,
     scanned_users: u64,
     scored_users: u64,
-    /// The best scores of the earlier responses.
+    /// The best users' scores in this scan's earlier responses, which a further user has to beat.
     #[serde(with = "FieldSince36::<6>")]
     earlier_scores: ScoreHistogram,
 }

@@ -173,7 +173,8 @@ fn basket_html(basket: &[Product]) -> String {
     let mut lines = String::new();
     let mut total = 0.0_f32;
     for product in basket {
-        let (title, id) = (product.title, product_id(product.title));
+        let title = product.title;
+        let id = product_id(title);
         let remove_button = format!(r#"<button data-remove="{id}" aria-label="Remove {title}">Remove</button>"#);
         lines += &format!("<li>{title}, €{:.2} {remove_button}</li>", product.price());
         total += product.price();

@@ -45,7 +45,7 @@ const BINARY_FUNCTIONS: [(&str, BinaryFunction); 5] = [
     ("power", f64::powf),
 ];
 
-/// Returns NaN, which SQLite turns into `NULL`, unless `x` is above 0.
+/// Returns `x` if it is above 0, and otherwise NaN, which SQLite turns into `NULL`.
 fn if_positive(x: f64) -> f64 {
     if x > 0.0 { x } else { f64::NAN }
 }

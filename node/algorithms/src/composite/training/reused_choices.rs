@@ -4,13 +4,13 @@
 //! fitting them, and the answers rarely change overnight. Only those answers are taken over. Keeping the ranker too
 //! would save more, but would keep what it learned from people who have since been erased or have opted out.
 
-use crate::ranker::learned::RankerChoices;
+use crate::ranker::learned::ReusedRankerChoices;
 use docent_train::plan::DatasetCounts;
 use docent_types::job_choices::{JobChoices, ModelSelection, TreeSelection};
 use docent_types::quality::sequence::SequenceStatus;
 use serde::{Deserialize, Serialize};
 
-/// On less data a selection costs little, and depends more on chance.
+/// With fewer positives, every job selects its model itself. That is cheap there, and a result depends more on chance.
 const MIN_POSITIVES: u64 = 100_000;
 /// A selection holds until the positives have grown by one in this many.
 const MAX_GROWTH_DIVISOR: u64 = 10;
@@ -53,9 +53,9 @@ impl ReusedChoices {
         self.sequence_model == Some(SequenceStatus::Dropped)
     }
 
-    pub(super) fn for_ranker(self) -> RankerChoices {
+    pub(super) fn for_ranker(self) -> ReusedRankerChoices {
         let keeps_sequence_model = self.sequence_model == Some(SequenceStatus::Kept);
-        RankerChoices { trees: self.selection.trees, keeps_sequence_model }
+        ReusedRankerChoices { trees: self.selection.trees, keeps_sequence_model }
     }
 }
 

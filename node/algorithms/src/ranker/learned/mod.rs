@@ -24,7 +24,7 @@ mod training;
 pub use imported::ImportedScorer;
 pub(super) use scorer::ColdStartLines;
 pub use scorer::LearnedScorer;
-pub(crate) use training::{MIN_REPLAYED_USERS, RankerChoices, fit_ranker, ndcg_gain, standalone_ndcg};
+pub(crate) use training::{MIN_REPLAYED_USERS, ReusedRankerChoices, fit_ranker, ndcg_gain, standalone_ndcg};
 
 use docent_types::click_model::MAX_POSITION_BIAS;
 use docent_types::training::SettingDefault::{Fixed, FromData, Unset};

@@ -49,7 +49,7 @@ const STANDALONE_CHANNELS: [(&str, BuiltInFeature); 6] = [
 
 /// What an earlier job's cross-validation has decided, in favour of a fitted ranker.
 #[derive(Clone, Copy)]
-pub(crate) struct RankerChoices {
+pub(crate) struct ReusedRankerChoices {
     pub(crate) trees: TreeSelection,
     pub(crate) keeps_sequence_model: bool,
 }
@@ -58,7 +58,7 @@ pub(crate) struct RankerChoices {
 pub(crate) fn fit_ranker(
     mut users: Vec<ReplayedUser>,
     options: &LearnedRankerOptions,
-    reused: Option<RankerChoices>,
+    reused: Option<ReusedRankerChoices>,
     imported: Option<TreeEnsemble>,
     ratings: Option<RatingPrior>,
     threads: usize,

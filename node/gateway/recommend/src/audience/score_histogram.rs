@@ -1,7 +1,7 @@
 //! A summary of the best scores that the earlier responses of a scan have had, small enough for its cursor.
 //!
-//! It tells a later request which users can no longer be in the audience. Their searches end early, and the searches
-//! are most of a scan's cost. Scores are only ever rounded down, so nobody who belongs to the audience is dropped.
+//! It gives a later request the score below which a user is outside the audience. Such a user's search ends early, and
+//! searches are most of a scan's cost. Scores are only rounded down, so nobody who belongs to the audience is dropped.
 
 use serde::{Deserialize, Serialize};
 

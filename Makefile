@@ -36,10 +36,9 @@ test-unit: setup ## Unit tests, quick in-process tests and the layout test; no c
 	@export $(QUICK_BUILD)
 	.ci/run-tests 6 except training $(UNIT_TEST_PACKAGES) -- $(addprefix --skip ,$(SLOW_TESTS))
 
-check: check-scripts ## Lints, formatting and types
-	@.ci/setup build
-	cargo fmt --all --check
-	MAKEFILES="$(CURDIR)/.ci/quick-c-libraries.mk" cargo clippy --locked --workspace --all-targets -- -D warnings
+check: ## Lints, formatting and types
+	@.ci/setup build check-scripts node
+	$(MAKE) --no-print-directory --jobs=2 --keep-going check-rust check-scripts
 
 test: setup ## All unit tests, and clusters of real processes for each promise. TEST_THREADS=N for a larger machine
 	@echo "docent: in a fresh clone, the build and the tests take 15 to 25 minutes on two cores."

@@ -1,9 +1,13 @@
-# Doctests, and checks of the scripts, the workflows, the dependencies and the statistics.
+# Doctests, and checks of the Rust code, the scripts, the workflows, the dependencies and the statistics.
 
-.PHONY: test-doc check-scripts check-workflows deny check-intervals
+.PHONY: test-doc check-rust check-scripts check-workflows deny check-intervals
 
 test-doc: test-binary
 	cargo test --locked $(TEST_PACKAGES) --doc --quiet
+
+check-rust:
+	MAKEFILES="$(CURDIR)/.ci/quick-c-libraries.mk" cargo clippy --locked --workspace --all-targets -- -D warnings
+	cargo fmt --all --check
 
 target/python-linters: .config/linters/requirements.txt
 	@.ci/setup check-scripts

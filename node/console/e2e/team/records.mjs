@@ -74,6 +74,34 @@ export function testRecords(deployment) {
     assert.equal((await backend.items.get("jug")).title, "Water jug");
   });
 
+  deployment.test("an edit overwrites nothing that is changed while it is being saved", async () => {
+    const { items } = deployment.backend;
+    await items.put("pot", { title: "Pot" });
+    const { tab, page, button, dialog, confirm } = await deployment.open("data/items/pot", MERCHANDISER);
+    tab.tolerate(/status of 412/);
+    const otherChanges = [];
+    await page.route(/\/v1\/items/, async (route) => {
+      if (route.request().method() === "PATCH" && otherChanges.length > 0) {
+        await items.change("pot", otherChanges.pop());
+      }
+      await route.continue();
+    });
+
+    await button("Edit").click();
+    await dialog.getByLabel("Title").fill("Tea pot");
+    otherChanges.push({ description: "Holds a litre" });
+    await confirm("Save item");
+    await page.getByRole("heading", { name: "Tea pot" }).waitFor();
+    assert.equal((await items.get("pot")).description, "Holds a litre");
+
+    await button("Edit").click();
+    await dialog.getByLabel("Title").fill("Coffee pot");
+    otherChanges.push({ title: "Flower pot" });
+    await button("Save item").click();
+    await dialog.getByText("Somebody else has changed title meanwhile").waitFor();
+    assert.equal((await items.get("pot")).title, "Flower pot");
+  });
+
   deployment.test("a user or an item that was removed elsewhere is not shown again", async () => {
     const { backend } = deployment;
     await backend.users.put("ben", { attributes: {} });

@@ -21,3 +21,19 @@ export const client = new DocentClient({ ...CLIENT_OPTIONS, collection: NAMED_CO
 
 /** Names no collection, whichever the page shows. */
 export const clusterClient = new DocentClient(CLIENT_OPTIONS);
+
+/** Returns a client for one read and one write of a record. The write fails with 412 if the record changes in between. */
+export function createConditionalClient(): DocentClient {
+  let etag: string | undefined;
+  async function fetchIfUnchanged(url: RequestInfo | URL, options?: RequestInit): Promise<Response> {
+    const headers = new Headers(options?.headers);
+    if (etag !== undefined) {
+      headers.set("If-Match", etag);
+    }
+    const response = await fetchWithToken(url, { ...options, headers });
+    // A proxy that compresses a response marks its tag as weak.
+    etag = response.headers.get("ETag")?.replace(/^W\//, "");
+    return response;
+  }
+  return new DocentClient({ ...CLIENT_OPTIONS, collection: NAMED_COLLECTION, fetch: fetchIfUnchanged });
+}

@@ -7,9 +7,14 @@ import { usePolled } from "@/api/usePolled";
 
 const MAX_LISTED_ITEMS = 1000;
 
-/** Reads an item. Browsers remove the ids `.` and `..` from a path, so these are looked for in the listing. */
+/** Browsers remove the ids `.` and `..` from a path. */
+export function fitsInPath(id: string): boolean {
+  return id !== "." && id !== "..";
+}
+
+/** Reads an item. An id that does not fit in a path is looked for in the listing. */
 export async function fetchItem(id: string, signal?: AbortSignal): Promise<Item> {
-  if (id !== "." && id !== "..") {
+  if (fitsInPath(id)) {
     return client.items.get(id, { signal });
   }
   const { items } = await client.items.list({ prefix: id, limit: MAX_LISTED_ITEMS }, { signal });

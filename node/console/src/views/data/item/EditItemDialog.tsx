@@ -1,14 +1,13 @@
 // The form that edits an item.
 
-import { ApiError, type Item } from "@docent/client";
+import type { Item } from "@docent/client";
 import { Plus, X } from "lucide-react";
 import { useState } from "react";
 import { client } from "@/api/client";
 import { usePolled } from "@/api/usePolled";
-import { fetchItem } from "@/catalog/useItem";
-import { formatList } from "@/lib/format";
 import { ActionDialog, Button, IconButton, TextAreaField, TextField } from "@/ui";
-import { type AttributeRow, findConflicts, type ItemForm, TIME_FIELDS, toItemChange, toItemForm } from "./itemForm";
+import { type AttributeRow, type ItemForm, TIME_FIELDS, toItemChange, toItemForm } from "./itemForm";
+import { saveItem } from "./saveItem";
 
 const TIME_LABELS = { published: "Published", available_from: "Available from", expires_at: "Expires" };
 
@@ -22,16 +21,7 @@ export function EditItemDialog({ item, onClose }: { item: Item; onClose(): void 
   const hasRepeatedName = form.attributes.some((_, index) => repeatsName(form.attributes, index));
 
   async function save(): Promise<string> {
-    const conflicts = findConflicts(change, item, await fetchItem(id));
-    if (conflicts.length > 0) {
-      const message = `somebody else has changed ${formatList(conflicts)} meanwhile; cancel, and edit the item again`;
-      throw new ApiError(409, { kind: "conflict", message });
-    }
-    // Unlike the route for one item, this one also takes the ids `.` and `..`.
-    const { missing } = await client.items.changeMany([{ ...change, item_id: id }]);
-    if (missing.length > 0) {
-      throw new ApiError(404, { kind: "not_found", message: "the item has been deleted meanwhile" });
-    }
+    await saveItem(item, change);
     return `Saved item ${id}.`;
   }
 

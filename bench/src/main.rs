@@ -11,6 +11,7 @@ mod dataset_dir;
 mod datasets;
 mod evaluators;
 mod failover;
+mod failure_logs;
 mod memory_usage;
 mod quality;
 mod queries;

@@ -19,7 +19,7 @@ mod next_item;
 mod rerank;
 mod scoring;
 
-use crate::dataset_dir;
+use crate::{dataset_dir, failure_logs};
 use acceptance::{
     complete_order, generated, later_visit, new_items, next_click, next_days, next_order, no_events, only_ids, sequence,
 };
@@ -168,6 +168,8 @@ pub(crate) struct QualityArgs {
     /// Set if the sections run as a part of `docent-bench ablation`.
     #[arg(skip)]
     ablation: Option<Arc<ablation::AblationRun>>,
+    #[arg(skip)]
+    log_dir: Option<PathBuf>,
 }
 
 impl QualityArgs {
@@ -176,6 +178,7 @@ impl QualityArgs {
         TestClusterOptions {
             binary: self.binary.clone(),
             cli_binary: self.binary.clone(),
+            log_dir: self.log_dir.clone(),
             ..TestClusterOptions::default()
         }
     }
@@ -231,8 +234,12 @@ pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
         return dislikes::measure();
     }
     args.validate()?;
-    let default_steps = select_default_steps(&args);
-    let extra_steps = select_extra_steps(&args);
+    failure_logs::run_with_log_dir("quality", |dir| run_sections(&QualityArgs { log_dir: Some(dir.into()), ..args }))
+}
+
+fn run_sections(args: &QualityArgs) -> Result<()> {
+    let default_steps = select_default_steps(args);
+    let extra_steps = select_extra_steps(args);
     let includes_ids = args.only.contains(&QualitySection::Ids);
     ensure!(
         includes_ids || !default_steps.is_empty() || !extra_steps.is_empty(),
@@ -240,13 +247,13 @@ pub(crate) fn run_command(args: QualityArgs) -> Result<()> {
     );
 
     let start = Instant::now();
-    let mut misses = run_concurrently(&args, &default_steps);
+    let mut misses = run_concurrently(args, &default_steps);
     for step in extra_steps {
-        misses.extend(run_step(&args, step, QualityReport::new(step.dataset, args.validation, false)));
+        misses.extend(run_step(args, step, QualityReport::new(step.dataset, args.validation, false)));
     }
     if includes_ids {
         let ids = step(QualitySection::Ids, "ids", |args, _| id_only::run_section(args));
-        misses.extend(run_step(&args, &ids, QualityReport::new(ids.dataset, false, false)));
+        misses.extend(run_step(args, &ids, QualityReport::new(ids.dataset, false, false)));
     }
     println!("\nfinished in {:.1} minutes", start.elapsed().as_secs_f64() / 60.0);
     ensure!(misses.is_empty(), "{} missed or failed:\n{}", misses.len(), misses.join("\n"));

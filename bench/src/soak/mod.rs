@@ -13,6 +13,7 @@ pub(crate) mod resource_usage;
 mod visitors;
 
 use crate::cpu_usage::{CpuUsage, load_average};
+use crate::failure_logs;
 use crate::soak::page_views::PageViewLoad;
 use crate::soak::visitors::VisitorLoad;
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -23,7 +24,7 @@ use docent_chaos::test_cluster::{TestCluster, TestClusterOptions};
 use docent_chaos::traffic::{TrafficGenerator, TrafficSpec};
 use resource_usage::{GrowthTrend, ResourceChart, ResourceUsage, UsageHistory};
 use serde_json::json;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
@@ -89,7 +90,12 @@ pub(crate) struct SoakArgs {
 pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     ensure!(args.minutes > 0.0 && args.training_pause > 0.0, "--minutes and --training-pause must be above 0");
     ensure!(args.page_views > 0.0 && args.merges > 0.0, "--page-views and --merges must be above 0");
+    failure_logs::run_with_log_dir("soak", |log_dir| run_load(&args, log_dir))
+}
+
+fn run_load(args: &SoakArgs, log_dir: &Path) -> Result<()> {
     let mut cluster = TestCluster::start(&TestClusterOptions {
+        log_dir: Some(log_dir.to_owned()),
         collection: args.collection.clone(),
         node_settings: format!("memory_budget_bytes = {}\n{}", u64::from(args.memory_max) << 20, args.set.join("\n")),
         ..TestClusterOptions::default()
@@ -127,8 +133,8 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
         let pages = scope.spawn(|| page_views.run(args.page_views));
         let visits = scope.spawn(|| visitors.run(args.merges));
         let (stop_sender, stop_receiver) = sync_channel::<()>(0);
-        let trainings = scope.spawn(|| train_periodically(&cluster, &args, &is_training, stop_receiver));
-        let usage_history = sample_usage(&cluster, &traffic, &page_views, &args, &is_training, stop_sender);
+        let trainings = scope.spawn(|| train_periodically(&cluster, args, &is_training, stop_receiver));
+        let usage_history = sample_usage(&cluster, &traffic, &page_views, args, &is_training, stop_sender);
         traffic.stop();
         visitors.stop();
         page_views.stop();
@@ -144,8 +150,10 @@ pub(crate) fn run_command(args: SoakArgs) -> Result<()> {
     print_load("visits with a merge", &visits);
     println!("CPU seconds: {}", CpuUsage::measure(&cluster)?.since(&cpu_before).format_by_process());
     let charts = usage_history.charts();
-    std::fs::write(&args.out, resource_usage::render_page(&charts)?)
-        .with_context(|| format!("cannot write {}", args.out.display()))?;
+    let page = resource_usage::render_page(&charts)?;
+    for path in [&args.out, &log_dir.join("charts.html")] {
+        std::fs::write(path, &page).with_context(|| format!("cannot write {}", path.display()))?;
+    }
     let mut problems = report.violations();
     problems.extend(pages.failures.first().map(|failure| format!("a page view failed: {failure}")));
     problems.extend(visits.failures.first().map(|failure| format!("a visit failed: {failure}")));
@@ -296,7 +304,7 @@ fn print_and_check_final_growth(memory: &ResourceChart) -> Vec<String> {
     println!("\n{}: growth per minute in the last ten minutes", memory.name);
     let mut violations = Vec::new();
     for (member, curve) in &memory.curves {
-        let Some(growth) = resource_usage::final_growth_per_minute(curve) else {
+        let Some(growth) = resource_usage::final_growth_per_minute(curve, JOB_CLEANUP_TIME.as_secs_f64()) else {
             violations.push(format!("{member}: too few samples in the last ten minutes"));
             continue;
         };

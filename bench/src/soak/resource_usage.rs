@@ -224,19 +224,24 @@ fn median_between(curve: &TimeSeries, start_s: f64, end_s: f64) -> Option<f64> {
     (values.len() >= 3).then(|| crate::cpu_usage::median(&values))
 }
 
-/// Returns the slope per minute of the least-squares line through a curve's last ten minutes, or `None` if its points
-/// span less than half of that time.
-pub(crate) fn final_growth_per_minute(curve: &TimeSeries) -> Option<f64> {
+/// Returns the growth per minute in a curve's last ten minutes, or `None` if they lie within one pause between jobs.
+/// Each gap of at least `job_gap_s` is a job.
+///
+/// Memory falls for a while after each job, so a line through all points would depend on when the last job ended. This
+/// is the seasonal Theil-Sen estimator: the median slope between points that are equally far into different pauses.
+pub(crate) fn final_growth_per_minute(curve: &TimeSeries, job_gap_s: f64) -> Option<f64> {
     let (end_s, _) = *curve.last()?;
-    let points = &curve[curve.partition_point(|(at_s, _)| *at_s < end_s - FINAL_PERIOD_S)..];
-    let (start_s, _) = *points.first()?;
-    if end_s - start_s < FINAL_PERIOD_S / 2.0 {
-        return None;
+    let pauses: Vec<_> = curve.chunk_by(|(earlier_s, _), (later_s, _)| later_s - earlier_s < job_gap_s).collect();
+    let mut slopes = Vec::new();
+    for (index, earlier_pause) in pauses.iter().enumerate() {
+        let pairs = pauses[index + 1..].iter().flat_map(|later_pause| earlier_pause.iter().zip(*later_pause));
+        for ((earlier_s, earlier), (later_s, later)) in pairs {
+            if *earlier_s >= end_s - FINAL_PERIOD_S {
+                slopes.push(60.0 * (later - earlier) / (later_s - earlier_s));
+            }
+        }
     }
-    let mean_s = points.iter().map(|(at_s, _)| at_s).sum::<f64>() / points.len() as f64;
-    let covariance: f64 = points.iter().map(|(at_s, value)| (at_s - mean_s) * value).sum();
-    let variance: f64 = points.iter().map(|(at_s, _)| (at_s - mean_s).powi(2)).sum();
-    Some(60.0 * covariance / variance)
+    (!slopes.is_empty()).then(|| crate::cpu_usage::median(&slopes))
 }
 
 /// Renders the charts as an HTML page.
@@ -318,16 +323,28 @@ mod tests {
         assert_eq!(GrowthTrend::from_series(&vec![(0.0, 1.0)]), None);
     }
 
+    /// Returns the final growth in a run that has a job of one minute in every three, and a sample every five seconds.
+    fn final_growth(minutes: u32, mib_at_minute: impl Fn(f64) -> f64) -> Option<f64> {
+        let seconds = (0..=60 * minutes).step_by(5).filter(|at_s| at_s % 180 >= 60).map(f64::from);
+        let curve: TimeSeries = seconds.map(|at_s| (at_s, mib_at_minute(at_s / 60.0))).collect();
+        final_growth_per_minute(&curve, 15.0).map(|growth| (growth * 100.0).round() / 100.0)
+    }
+
     #[test]
     fn final_growth_shows_a_slowed_rise_but_not_the_warm_up() {
-        let growth = |mib_at_minute: fn(f64) -> f64| {
-            let seconds = (0..=180_u32).map(|sample| f64::from(sample) * 10.0);
-            let curve: TimeSeries = seconds.map(|at_s| (at_s, mib_at_minute(at_s / 60.0))).collect();
-            final_growth_per_minute(&curve).unwrap().round()
-        };
-        assert_eq!(growth(|minute| 9.0 * minute.min(15.0) + 6.0 * minute), 6.0);
-        assert_eq!(growth(|minute| 15.0 * minute.min(20.0)), 0.0);
-        assert_eq!(final_growth_per_minute(&vec![(0.0, 1.0)]), None);
+        assert_eq!(final_growth(30, |minute| 9.0 * minute.min(15.0) + 6.0 * minute), Some(6.0));
+        assert_eq!(final_growth(30, |minute| 15.0 * minute.min(20.0)), Some(0.0));
+        assert_eq!(final_growth(2, |minute| minute), None);
+    }
+
+    #[test]
+    fn final_growth_does_not_depend_on_when_the_last_job_ended() {
+        let left_by_job = |minute: f64| 7.5 * (3.0 - minute % 3.0);
+        for minutes in 30..33 {
+            assert_eq!(final_growth(minutes, left_by_job), Some(0.0));
+            assert_eq!(final_growth(minutes, |minute| left_by_job(minute) + 1.1 * minute), Some(1.1));
+            assert_eq!(final_growth(minutes, |minute| left_by_job(minute) + 3.3 * (minute / 3.0).floor()), Some(1.1));
+        }
     }
 
     #[test]

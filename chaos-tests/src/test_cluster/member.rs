@@ -63,11 +63,11 @@ pub(super) struct MemberSpec {
 
 impl MemberProcess {
     /// Writes the member's settings file. The process is not started.
-    pub(super) fn create(dir: &Path, spec: MemberSpec) -> Result<MemberProcess> {
+    pub(super) fn create(dir: &Path, log_dir: &Path, spec: MemberSpec) -> Result<MemberProcess> {
         let MemberSpec { name, kind, settings, binary, query_addr, data_dir, sandbox } = spec;
         let config = dir.join(format!("{name}.toml"));
         std::fs::write(&config, settings)?;
-        let log = dir.join(format!("{name}.log"));
+        let log = log_dir.join(format!("{name}.log"));
         Ok(MemberProcess {
             name,
             kind,

@@ -107,6 +107,8 @@ pub struct TestClusterOptions {
     pub require_keys: bool,
     /// If given, members reach each other only through this proxy. This works only on loopback.
     pub recording_proxy: Option<Arc<RecordingProxy>>,
+    /// If given, the members' logs go to a new folder in this one, and outlive the cluster.
+    pub log_dir: Option<PathBuf>,
 }
 
 impl Default for TestClusterOptions {
@@ -132,6 +134,7 @@ impl Default for TestClusterOptions {
             is_secure: false,
             require_keys: false,
             recording_proxy: None,
+            log_dir: None,
         }
     }
 }
@@ -149,6 +152,7 @@ pub struct TestCluster {
     network: Option<BridgeNetwork>,
     duplicating_proxy: Option<DuplicatingProxy>,
     dir: tempfile::TempDir,
+    log_dir: PathBuf,
     /// The coordinators' internal addresses, as settings files list them.
     coordinator_list: String,
     /// The CA and the bootstrap key, as far as the members require them.
@@ -258,6 +262,10 @@ impl TestCluster {
             machine_lock = Some(Arc::new(lock_machine()?));
         }
         let dir = disk::create_work_dir()?;
+        let log_dir = match &options.log_dir {
+            Some(parent) => tempfile::Builder::new().prefix("cluster-").tempdir_in(parent)?.keep(),
+            None => dir.path().to_owned(),
+        };
         let mut cluster = TestCluster {
             coordinators: Vec::new(),
             nodes: Vec::new(),
@@ -265,6 +273,7 @@ impl TestCluster {
             network: options.facilities.network.then(|| BridgeNetwork::build(dir.path())).transpose()?,
             duplicating_proxy: options.should_duplicate_requests.then(DuplicatingProxy::build).transpose()?,
             dir,
+            log_dir,
             coordinator_list: String::new(),
             credentials: ClientCredentials::default(),
             has_data_key: true,
@@ -381,7 +390,7 @@ impl TestCluster {
             sandbox,
         };
         credentials::register(addr, &self.credentials);
-        self.coordinators.push(MemberProcess::create(dir, spec)?);
+        self.coordinators.push(MemberProcess::create(dir, &self.log_dir, spec)?);
         Ok(())
     }
 
@@ -425,7 +434,7 @@ impl TestCluster {
         );
         let spec =
             MemberSpec { name, kind: "node", settings, binary: self.binary.clone(), query_addr, data_dir, sandbox };
-        let mut node = MemberProcess::create(self.dir.path(), spec)?;
+        let mut node = MemberProcess::create(self.dir.path(), &self.log_dir, spec)?;
         node.environment = self.options.node_environment.clone();
         if self.options.has_node_names {
             node.environment.push(("DOCENT_NODE__NAME".to_owned(), node.name.clone()));

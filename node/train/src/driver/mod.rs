@@ -59,13 +59,17 @@ pub struct TrainingDriver {
     poll_interval: Option<Duration>,
     /// The highest [`TrainingProgress::share`] so far.
     reported_share: Mutex<f64>,
+    /// The time of the last progress report.
+    reported_at: Mutex<Duration>,
 }
 
 impl TrainingDriver {
     /// Creates a driver. `clock` times progress reports and checkpoints, and never affects the model.
     #[must_use]
     pub fn new(algorithms: TrainableAlgorithms, clock: MonotonicClock) -> Self {
-        Self { algorithms, started_at: clock(), clock, poll_interval: None, reported_share: Mutex::new(0.0) }
+        let started_at = clock();
+        let reported_at = Mutex::new(started_at);
+        Self { algorithms, started_at, clock, poll_interval: None, reported_share: Mutex::new(0.0), reported_at }
     }
 
     /// Also reports progress within long phases, for which it polls the workers at this interval.

@@ -9,6 +9,8 @@ const LOADED_SHARE: f64 = 0.04;
 /// The shares of a model's step that its epochs or rounds cover. The shuffle precedes them, and its parts are encoded
 /// afterwards.
 const EPOCH_SHARES: Range<f64> = 0.08..0.9;
+/// The time without a report after which the progress within an epoch is reported.
+const EPOCH_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A long phase, and the shares of its step that it covers.
 pub struct PhaseProgressRange {
@@ -54,6 +56,20 @@ impl JobContext<'_> {
         self.log_and_report(phase, epoch, loss, step_share);
     }
 
+    /// Reports that a share, from 0 to 1, of the epoch after `finished_epochs` is done, unless the last report is recent.
+    /// The coordinator would otherwise take a long epoch for a stalled job.
+    pub fn report_epoch_share(&self, finished_epochs: u16, share: f64, loss: Option<f64>) {
+        if self.driver.poll_interval.is_none() {
+            return;
+        }
+        let reported_at = *self.driver.reported_at.lock();
+        if self.now().saturating_sub(reported_at) >= EPOCH_REPORT_INTERVAL {
+            let done = (f64::from(finished_epochs) + share) / f64::from(self.epochs.max(1));
+            let step_share = interpolate(&EPOCH_SHARES, done);
+            (self.progress)(self.build_report(TrainingPhase::Epoch, finished_epochs, loss, step_share));
+        }
+    }
+
     /// Reports that a share, from 0 to 1, of a phase's step is done. The phase must follow the epochs of a run.
     pub fn report_step_share(&self, phase: TrainingPhase, step_share: f64, loss: Option<f64>) {
         self.log_and_report(phase, self.epochs, loss, step_share);
@@ -74,7 +90,9 @@ impl JobContext<'_> {
     }
 
     fn build_report(&self, phase: TrainingPhase, epoch: u16, loss: Option<f64>, step_share: f64) -> TrainingProgress {
-        let seconds = self.now().saturating_sub(self.driver.started_at).as_secs_f64();
+        let now = self.now();
+        *self.driver.reported_at.lock() = now;
+        let seconds = now.saturating_sub(self.driver.started_at).as_secs_f64();
         let step = self.steps().step_for(phase, self.run, self.activity);
         let mut share = self.driver.reported_share.lock();
         *share = interpolate(&step.job_shares, step_share).clamp(*share, 1.0);

@@ -221,6 +221,9 @@ impl GradientDriverState {
             self.loss = [0.0; 2];
             self.losses.push(mean);
             job.report_progress(TrainingPhase::Epoch, self.losses.len() as u16, Some(mean));
+        } else {
+            let share = f64::from(position.step + 1) / f64::from(position.steps);
+            job.report_epoch_share(self.losses.len() as u16, share, self.losses.last().copied());
         }
         Ok(())
     }

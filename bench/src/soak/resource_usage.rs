@@ -224,8 +224,9 @@ fn median_between(curve: &TimeSeries, start_s: f64, end_s: f64) -> Option<f64> {
     (values.len() >= 3).then(|| crate::cpu_usage::median(&values))
 }
 
-/// Returns the growth per minute in a curve's last ten minutes, or `None` if they lie within one pause between jobs.
-/// Each gap of at least `job_gap_s` is a job.
+/// Returns how much a curve grows per minute in its last ten minutes. The curve has samples only from the pauses
+/// between training jobs, so a gap of at least `job_gap_s` seconds starts a new pause. Returns `None` unless the ten
+/// minutes have samples from two pauses that can be compared.
 ///
 /// Memory falls for a while after each job, so a line through all points would depend on when the last job ended. This
 /// is the seasonal Theil-Sen estimator: the median slope between points that are equally far into different pauses.
@@ -323,7 +324,8 @@ mod tests {
         assert_eq!(GrowthTrend::from_series(&vec![(0.0, 1.0)]), None);
     }
 
-    /// Returns the final growth in a run that has a job of one minute in every three, and a sample every five seconds.
+    /// Returns [`final_growth_per_minute`] of a simulated run, which alternates one minute of training with a pause of
+    /// two minutes.
     fn final_growth(minutes: u32, mib_at_minute: impl Fn(f64) -> f64) -> Option<f64> {
         let seconds = (0..=60 * minutes).step_by(5).filter(|at_s| at_s % 180 >= 60).map(f64::from);
         let curve: TimeSeries = seconds.map(|at_s| (at_s, mib_at_minute(at_s / 60.0))).collect();

@@ -107,7 +107,7 @@ pub struct TestClusterOptions {
     pub require_keys: bool,
     /// If given, members reach each other only through this proxy. This works only on loopback.
     pub recording_proxy: Option<Arc<RecordingProxy>>,
-    /// If given, the members' logs go to a new folder in this one, and outlive the cluster.
+    /// If given, the cluster creates a subfolder here for its members' logs, and does not delete it when it is dropped.
     pub log_dir: Option<PathBuf>,
 }
 

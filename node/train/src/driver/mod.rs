@@ -59,7 +59,7 @@ pub struct TrainingDriver {
     poll_interval: Option<Duration>,
     /// The highest [`TrainingProgress::share`] so far.
     reported_share: Mutex<f64>,
-    /// The time of the last progress report.
+    /// The reading of `clock` at the last progress report.
     reported_at: Mutex<Duration>,
 }
 

@@ -9,7 +9,7 @@ const LOADED_SHARE: f64 = 0.04;
 /// The shares of a model's step that its epochs or rounds cover. The shuffle precedes them, and its parts are encoded
 /// afterwards.
 const EPOCH_SHARES: Range<f64> = 0.08..0.9;
-/// The time without a report after which the progress within an epoch is reported.
+/// The minimum time between any progress report and the next one within an epoch.
 const EPOCH_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A long phase, and the shares of its step that it covers.
@@ -56,8 +56,10 @@ impl JobContext<'_> {
         self.log_and_report(phase, epoch, loss, step_share);
     }
 
-    /// Reports that a share, from 0 to 1, of the epoch after `finished_epochs` is done, unless the last report is recent.
-    /// The coordinator would otherwise take a long epoch for a stalled job.
+    /// Reports progress within the current epoch, so that the coordinator does not take a long one for a stalled job.
+    /// `share` is the finished part of that epoch, from 0 to 1.
+    ///
+    /// Does nothing within 30 seconds of the last report, or if the driver does not poll for progress.
     pub fn report_epoch_share(&self, finished_epochs: u16, share: f64, loss: Option<f64>) {
         if self.driver.poll_interval.is_none() {
             return;

@@ -1,6 +1,9 @@
 //! The progress reports of a job.
-use crate::fixture::{TestDataset, TrainingFixture, blend_plan, random_assignment, softmax_plan, trainable_algorithms};
-use docent_train::{TrainRequest, TrainingDriver, TrainingProgress, plan::TrainingPhase};
+use crate::fixture::{
+    TestDataset, TrainingFixture, blend_plan, phase, random_assignment, softmax_plan, stale_plan, trainable_algorithms,
+};
+use docent_algorithms::channels::gradient::GradientRequest;
+use docent_train::{JobPlan, TrainRequest, TrainingDriver, TrainingProgress, WorkerAssignment, plan::TrainingPhase};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -40,18 +43,21 @@ async fn a_job_reports_a_growing_share_and_an_estimate_while_it_is_still_loading
     assert_eq!((last.share, last.remaining_seconds, last.step), (1.0, Some(0.0), last.steps));
 }
 
-/// Returns the reports before the end of the first epoch, with a clock that advances by `tick_s` at each reading.
-async fn reports_within_first_epoch(tick_s: u64) -> Vec<TrainingProgress> {
-    let cluster = TrainingFixture::healthy(1, &TestDataset::planted(400, 60));
-    let now_s = AtomicU64::new(0);
-    let clock = Arc::new(move || Duration::from_secs(now_s.fetch_add(tick_s, Ordering::Relaxed)));
+/// Returns the reports before the end of the first epoch, with a clock that advances by `step_s` in each step.
+async fn reports_within_first_epoch(plan: fn(WorkerAssignment) -> JobPlan, step_s: u64) -> Vec<TrainingProgress> {
+    let now_s = Arc::new(AtomicU64::new(0));
+    let advanced_s = now_s.clone();
+    let cluster = TrainingFixture::healthy(1, &TestDataset::planted(400, 60)).with_gate(Box::new(move |_, request| {
+        if let Some(GradientRequest::ComputeGradients { .. }) = phase(request) {
+            advanced_s.fetch_add(step_s, Ordering::Relaxed);
+        }
+        Box::pin(tokio::task::yield_now())
+    }));
+    let clock = Arc::new(move || Duration::from_secs(now_s.load(Ordering::Relaxed)));
     let driver = TrainingDriver::new(trainable_algorithms(), clock).with_progress_polling(Duration::from_secs(1));
     let reports = Mutex::new(Vec::new());
     let record = |report| reports.lock().unwrap().push(report);
-    driver
-        .run(softmax_plan(random_assignment(1, 0)), cluster.network.clone(), record, CancellationToken::new())
-        .await
-        .unwrap();
+    driver.run(plan(random_assignment(1, 0)), cluster.network.clone(), record, CancellationToken::new()).await.unwrap();
     let mut reports: Vec<TrainingProgress> = reports.into_inner().unwrap();
     reports.retain(|report| report.phase == TrainingPhase::Epoch && report.epoch == 0);
     reports
@@ -59,8 +65,10 @@ async fn reports_within_first_epoch(tick_s: u64) -> Vec<TrainingProgress> {
 
 #[tokio::test]
 async fn a_long_epoch_reports_its_progress_and_a_short_one_does_not() {
-    let reports = reports_within_first_epoch(60).await;
-    assert!(reports.len() >= 2, "{reports:?}");
-    assert!(reports.is_sorted_by(|earlier, later| earlier.share < later.share), "{reports:?}");
-    assert!(reports_within_first_epoch(0).await.is_empty());
+    for plan in [softmax_plan, stale_plan] {
+        let reports = reports_within_first_epoch(plan, 60).await;
+        assert!(reports.len() >= 2, "{reports:?}");
+        assert!(reports.is_sorted_by(|earlier, later| earlier.share < later.share), "{reports:?}");
+        assert!(reports_within_first_epoch(plan, 0).await.is_empty());
+    }
 }

@@ -10,7 +10,7 @@ use super::{GradientRequest, StepPosition};
 use docent_train::driver::{JobContext, unexpected_response};
 use docent_train::message::{AlgorithmMessage, PartialSums, SessionKey};
 use docent_train::{TrainError, TrainResponse};
-use futures::future::{try_join, try_join_all};
+use futures::future::{try_join_all, try_join3};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -33,12 +33,14 @@ struct StepProgress {
 }
 
 /// Runs all `steps` of an epoch, with an independent sequence of requests for each user worker and each owner.
+/// `previous_loss` is the mean loss of the epoch before, for progress reports.
 pub(super) async fn run_epoch(
     job: &JobContext<'_>,
     key: SessionKey,
     epoch: u32,
     steps: u32,
     staleness: u32,
+    previous_loss: Option<f64>,
 ) -> Result<EpochResult, TrainError> {
     let users = job.plan.assignment.user_nodes();
     let owners = job.plan.assignment.item_nodes();
@@ -52,7 +54,15 @@ pub(super) async fn run_epoch(
         .iter()
         .enumerate()
         .map(|(index, node)| run_apply_steps(job, key, positions.clone(), index, *node, progress));
-    let (user_results, owner_bytes) = try_join(try_join_all(user_tasks), try_join_all(owner_tasks)).await?;
+    let reports = async {
+        for step in 1..steps {
+            wait_until(progress, |progress| progress.applied.iter().all(|applied| *applied >= step)).await?;
+            job.report_epoch_share(epoch as u16, f64::from(step) / f64::from(steps), previous_loss);
+        }
+        Ok(())
+    };
+    let (user_results, owner_bytes, ()) =
+        try_join3(try_join_all(user_tasks), try_join_all(owner_tasks), reports).await?;
 
     let mut total = EpochResult {
         sums: vec![Vec::new(); steps as usize],

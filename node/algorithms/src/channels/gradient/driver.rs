@@ -174,7 +174,9 @@ impl GradientDriver {
         mut state: GradientDriverState,
     ) -> Result<Vec<f64>, TrainError> {
         for epoch in epochs {
-            let result = bounded_staleness::run_epoch(job, input.key, epoch, steps, self.run.staleness).await?;
+            let previous_loss = state.losses.last().copied();
+            let result =
+                bounded_staleness::run_epoch(job, input.key, epoch, steps, self.run.staleness, previous_loss).await?;
             job.record_transfer(result.bytes_pulled, result.waited);
             for (step, sums) in (0..).zip(result.sums) {
                 let loss = loss_and_weight(&reduction_tree::reduce_to_root(VIRTUAL_WORKERS, sums)?)?;

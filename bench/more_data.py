@@ -6,7 +6,7 @@ Each world hides a part of real users' likes, and prints a ratio of the lists' q
     shop        amazon-grocery and citeulike as past orders, with impressions and clicks and with new orders alone
     titles      Last.fm, with and without the artists' names
 
-The exit status is 1 if a ratio misses its requirement.
+The exit status is 1 if a ratio misses its requirement. A world that fails leaves its logs in target/failure-logs.
 """
 
 import argparse
@@ -14,10 +14,13 @@ import csv
 import math
 import os
 import random
+import shutil
 import sys
+import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean
@@ -36,6 +39,7 @@ PURCHASE_PROBABILITY = 0.5
 REFRESH_SECONDS = 5
 # No seed may have a lower ratio, whatever the mean.
 MIN_SEED_RATIO = 0.9
+FAILURE_LOGS = Path("target/failure-logs")
 
 Event = dict[str, Any]
 ItemsByUser = dict[str, set[str]]
@@ -57,6 +61,13 @@ def hide(rows: Iterable[list[str]], share: float, generator: random.Random) -> t
         else:
             known.append(row)
     return known, hidden
+
+
+def start_logged_cluster(arguments: argparse.Namespace) -> AbstractContextManager[LocalCluster]:
+    """Starts a cluster whose members log to the next numbered folder in that of the current world."""
+    log_directory = arguments.log_directory / f"cluster-{len(list(arguments.log_directory.iterdir())) + 1}"
+    log_directory.mkdir()
+    return start_cluster(binary=arguments.binary, log_directory=log_directory)
 
 
 def import_events(cluster: LocalCluster, header: str, lines: Iterable[str]) -> None:
@@ -106,7 +117,7 @@ def launch_day(arguments: argparse.Namespace, seed: int) -> float:
     offset_seconds = int(time.time()) - arguments.gap_days * 86_400 - max(int(row[3]) for row in ratings)
     users = sorted(hidden)
     generator.shuffle(users)
-    with start_cluster(binary=arguments.binary) as cluster:
+    with start_logged_cluster(arguments) as cluster:
         cluster.run_cli("import", "items", str(folder / "movies.csv"))
         lines = (f"{user},{film},{stars},{int(seconds) + offset_seconds}" for user, film, stars, seconds in known)
         import_events(cluster, "user_id,item_id,rating,timestamp", lines)
@@ -169,12 +180,12 @@ class SimulatedShop:
         send_and_wait(cluster, events if sends_feedback else orders)
         return 100 * purchases / DAILY_VISITORS
 
-    def run(self, binary: Path, sends_feedback: bool) -> float:
+    def run(self, arguments: argparse.Namespace, sends_feedback: bool) -> float:
         """Returns the mean of the days after the retraining."""
         lines = []
         for user, item in self.orders:
             lines.append(f"{user},{item},purchase,{self.start_ms - self.generator.randrange(HOUR_MS, 180 * DAY_MS)}")
-        with start_cluster(binary=binary) as cluster:
+        with start_logged_cluster(arguments) as cluster:
             import_events(cluster, "user_id,item_id,type,timestamp", lines)
             # The order of the past purchases is random.
             train_first_version(cluster, "--sequence-budget", "0")
@@ -194,7 +205,7 @@ def shop(arguments: argparse.Namespace, seed: int) -> float:
     ratios = []
     for name in "amazon-grocery/interactions.csv", "citeulike/warm_emb.csv":
         orders_alone, with_feedback = (
-            SimulatedShop(arguments.data / name, seed, arguments.delay_hours).run(arguments.binary, sends_feedback)
+            SimulatedShop(arguments.data / name, seed, arguments.delay_hours).run(arguments, sends_feedback)
             for sends_feedback in (False, True)
         )
         print(f"  {name}: {with_feedback:.2f} purchases in 100 lists, and {orders_alone:.2f} with orders alone")
@@ -209,7 +220,7 @@ def titles(arguments: argparse.Namespace, seed: int) -> float:
     known, hidden = hide((row for row in plays if row[0] in listeners), 0.15, random.Random(seed))
     ndcg = {}
     for has_titles in False, True:
-        with start_cluster(binary=arguments.binary) as cluster:
+        with start_logged_cluster(arguments) as cluster:
             if has_titles:
                 cluster.run_cli("import", "items", str(arguments.data / "lastfm/items.csv"))
             import_events(cluster, "user_id,item_id", (f"{row[0]},{row[1]}" for row in known))
@@ -233,6 +244,21 @@ WORLDS = {
 }
 
 
+def check_world(arguments: argparse.Namespace, name: str) -> bool:
+    """Prints a world's ratios, and returns false if they miss the requirement."""
+    world = WORLDS[name]
+    try:
+        ratios = [world.measure(arguments, seed) for seed in arguments.seeds or world.default_seeds]
+    except FileNotFoundError as error:
+        print(f"{name}: skipped, because {error.filename} is missing")
+        return True
+    is_missed = mean(ratios) < world.min_mean_ratio or min(ratios) < MIN_SEED_RATIO
+    figures = ", ".join(f"{ratio:.3f}" for ratio in ratios)
+    requirement = f"the mean must reach {world.min_mean_ratio}, and each seed {MIN_SEED_RATIO}"
+    print(f"{name}: {figures}; {requirement}: {'MISSED' if is_missed else 'ok'}", flush=True)
+    return not is_missed
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=Path)
@@ -247,19 +273,19 @@ def main() -> None:
         parser.error("name the folder of the data sets with --data or DOCENT_DATASETS")
     arguments.data = arguments.data.resolve()
 
+    FAILURE_LOGS.mkdir(parents=True, exist_ok=True)
     has_missed = False
     for name in arguments.worlds:
-        world = WORLDS[name]
+        arguments.log_directory = Path(tempfile.mkdtemp(prefix=f"{name}-", dir=FAILURE_LOGS))
+        has_passed = False
         try:
-            ratios = [world.measure(arguments, seed) for seed in arguments.seeds or world.default_seeds]
-        except FileNotFoundError as error:
-            print(f"{name}: skipped, because {error.filename} is missing")
-            continue
-        is_missed = mean(ratios) < world.min_mean_ratio or min(ratios) < MIN_SEED_RATIO
-        figures = ", ".join(f"{ratio:.3f}" for ratio in ratios)
-        requirement = f"the mean must reach {world.min_mean_ratio}, and each seed {MIN_SEED_RATIO}"
-        print(f"{name}: {figures}; {requirement}: {'MISSED' if is_missed else 'ok'}", flush=True)
-        has_missed |= is_missed
+            has_passed = check_world(arguments, name)
+        finally:
+            if has_passed:
+                shutil.rmtree(arguments.log_directory)
+            else:
+                print(f"{name}: the members' logs are in {arguments.log_directory}", flush=True)
+        has_missed |= not has_passed
     sys.exit(int(has_missed))
 
 

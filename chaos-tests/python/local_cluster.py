@@ -259,11 +259,17 @@ class LocalCluster:
 
 
 @contextlib.contextmanager
-def start_cluster(node_count: int = 1, is_secure: bool = False, binary: Path = BINARY) -> Iterator[LocalCluster]:
-    """Runs a new cluster with default settings during a block, and then deletes its data."""
+def start_cluster(
+    node_count: int = 1, is_secure: bool = False, binary: Path = BINARY, log_directory: Path | None = None
+) -> Iterator[LocalCluster]:
+    """Runs a new cluster with default settings during a block, and then deletes its data.
+
+    The members' logs are deleted too, unless they go to a `log_directory`.
+    """
     for attempt in range(1, MAX_START_ATTEMPTS + 1):
         with tempfile.TemporaryDirectory(prefix="docent-") as directory, contextlib.ExitStack() as stack:
             cluster = LocalCluster(binary, Path(directory), node_count, is_secure)
+            cluster.log_directory = log_directory or cluster.directory
             try:
                 stack.enter_context(cluster.running())
             except ChildProcessError as error:

@@ -255,7 +255,7 @@ class ProductionReleaseTest(ReleaseTestCase):
         old_secrets = [kubectl_get("secret", name)["data"] for name in secret_names]
         self.run_guide("upgrade")
         images = {pod["spec"]["containers"][0]["image"] for pod in kubectl_get("pods")["items"]}
-        self.assertEqual(images, {"registry.example.com/docent:0.4.0"})
+        self.assertEqual(images, {"registry.example.com/docent:0.5.0"})
         self.run_guide("finalize")
         self.assertEqual([kubectl_get("secret", name)["data"] for name in secret_names], old_secrets)
 

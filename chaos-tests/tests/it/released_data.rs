@@ -104,22 +104,28 @@ pub(crate) fn assert_serves_as_recorded(cluster: &TestCluster, fixtures: &Path, 
     assert_same_responses(cluster, &fixtures.join("metadata.jsonl"), stage);
 }
 
-fn assert_data_directories_serve_the_same(release: &str) {
-    let fixtures = fixture_dir(release);
+/// Starts a cluster on the data directories in `fixtures`, and waits until each shard has written a snapshot.
+fn start_released_cluster(fixtures: &Path, expected_format: u8) -> TestCluster {
     let options = TestClusterOptions { node_settings: "raft.snapshot_entries = 1".to_owned(), ..fixture_options() };
     let mut cluster = TestCluster::create(&options).unwrap();
-    unpack(&fixtures, "coordinator", cluster.dir());
-    unpack(&fixtures, "node", cluster.dir());
+    unpack(fixtures, "coordinator", cluster.dir());
+    unpack(fixtures, "node", cluster.dir());
     cluster.members().try_for_each(MemberProcess::start).unwrap();
     cluster.wait_ready(WAIT_TIMEOUT).unwrap();
-    // A node serves only once an older format has been raised, and only an operator raises it further.
-    assert_eq!(must(cluster.client(0).get("/v1/cluster"))["format"], MIN_PEER_FORMAT);
-    assert_serves_as_recorded(&cluster, &fixtures, "upgraded");
+    assert_eq!(must(cluster.client(0).get("/v1/cluster"))["format"], expected_format);
+    assert_serves_as_recorded(&cluster, fixtures, "upgraded");
 
     let snapshot_dir = cluster.nodes[0].data_dir.join("snapshots");
     let snapshots = || files_with_suffix(&snapshot_dir, ".snap").unwrap_or_default();
     eventually("every shard has a Raft snapshot", || snapshots().len() >= 3);
+    cluster
+}
 
+/// For the releases that stored each event under its own key.
+fn assert_data_directories_are_migrated_and_serve_the_same(release: &str) {
+    let fixtures = fixture_dir(release);
+    // A node serves only once an older format has been raised, and only an operator raises it further.
+    let mut cluster = start_released_cluster(&fixtures, MIN_PEER_FORMAT);
     eventually("both members have reported their new binary", || {
         let status = must(cluster.client(0).get("/v1/cluster"));
         ["coordinators", "nodes"].into_iter().all(|role| status[role][0]["build"]["format"] == FORMAT_VERSION)
@@ -157,7 +163,7 @@ fn assert_backups_serve_the_same(release: &str, backups: &[&str]) {
 
 #[test]
 fn the_data_directories_of_release_0_2_0_serve_the_same_also_after_a_restart() {
-    assert_data_directories_serve_the_same("0.2.0");
+    assert_data_directories_are_migrated_and_serve_the_same("0.2.0");
 }
 
 #[test]
@@ -167,10 +173,23 @@ fn a_backup_of_release_0_2_0_is_restored_and_serves_the_same() {
 
 #[test]
 fn the_data_directories_of_release_0_3_0_serve_the_same_also_after_a_restart() {
-    assert_data_directories_serve_the_same("0.3.0");
+    assert_data_directories_are_migrated_and_serve_the_same("0.3.0");
 }
 
 #[test]
 fn a_backup_of_release_0_3_0_is_restored_and_serves_the_same() {
     assert_backups_serve_the_same("0.3.0", &["backups/release", "backups/collections/outlet/release"]);
+}
+
+#[test]
+fn the_data_directories_of_release_0_4_0_serve_the_same_also_after_a_restart() {
+    let fixtures = fixture_dir("0.4.0");
+    let mut cluster = start_released_cluster(&fixtures, 36);
+    cluster.kill_all_and_restart().unwrap();
+    assert_serves_as_recorded(&cluster, &fixtures, "restarted");
+}
+
+#[test]
+fn a_backup_of_release_0_4_0_is_restored_and_serves_the_same() {
+    assert_backups_serve_the_same("0.4.0", &["backups/release", "backups/collections/outlet/release"]);
 }

@@ -36,12 +36,18 @@ test-install: ## Install HEAD with `cargo install --git`, and run the demo outsi
 	@.ci/setup build
 	.ci/test-install $(ARGS)
 
+# The data of 0.1.0 is upgraded by way of this commit.
+RELEASE_0_2_0 := df6c3b4d
 test-upgrade: test-binary-kafka ## Upgrade this tree under load to HEAD with a raised format, go back, and finalize. From a release: PREV=REF or PREV_BINARY=PATH
 	@.ci/setup databases
 	current="$${CARGO_TARGET_DIR:-target}/debug/docent"
 	previous="$(PREV_BINARY)"
 	next="$$current"
 	[ -z "$(PREV)" ] || previous=$$(.ci/build-commit "$(PREV)" target/previous)
+	if [ -n "$$previous" ] && [[ $$("$$previous" --version) == "docent 0.1.0"* ]]; then
+	  second=$$(.ci/build-commit $(RELEASE_0_2_0) target/previous)
+	  exec python3 -B chaos-tests/fixtures/upgrade_first_release.py "$$previous" "$$second" "$$current"
+	fi
 	[ -n "$$previous" ] || next=$$(.ci/build-commit HEAD target/next --raise-format)
 	export DOCENT_PREVIOUS=$$(realpath "$${previous:-$$current}") DOCENT_NEXT=$$(realpath "$$next")
 	cargo test --locked --workspace --test cluster -- upgrade:: --ignored --nocapture
@@ -50,10 +56,11 @@ test-upgrade: test-binary-kafka ## Upgrade this tree under load to HEAD with a r
 release-check: ## Every check of a release, for hours; resumes from target/release-check/checks.md. CHECKS="chaos soak", ARGS=--help
 	@python3 -B .ci/release_check.py $(ARGS) $(CHECKS)
 
-record-release: test-binary ## Write this version's fixtures, and freeze its layouts and its API
+# The fixtures need the program with the text encoder.
+record-release: test-binary-kafka ## Write this version's fixtures, and freeze its layouts and its API
 	version=$$(.ci/version)
 	# Recording would hide a change that breaks the previous release, so the comparison with that comes first.
-	cargo test --locked $(TEST_PACKAGES) --test it --quiet released_
+	cargo test --locked --workspace --test it --quiet released_
 	python3 -B chaos-tests/fixtures/write_fixtures.py target/debug/docent "chaos-tests/fixtures/$$version"
-	DOCENT_RECORD_RELEASE=1 cargo test --locked $(TEST_PACKAGES) --test it --quiet released_
-	cargo test --locked $(TEST_PACKAGES) --test cluster released_data::
+	DOCENT_RECORD_RELEASE=1 cargo test --locked --workspace --test it --quiet released_
+	cargo test --locked --workspace --test cluster released_data::

@@ -104,7 +104,8 @@ pub(crate) fn assert_serves_as_recorded(cluster: &TestCluster, fixtures: &Path, 
     assert_same_responses(cluster, &fixtures.join("metadata.jsonl"), stage);
 }
 
-/// Starts a cluster on the data directories in `fixtures`, and waits until each shard has written a snapshot.
+/// Starts a cluster on the data directories in `fixtures`, and asserts its format and its recorded responses.
+/// Returns once each shard has written a snapshot.
 fn start_released_cluster(fixtures: &Path, expected_format: u8) -> TestCluster {
     let options = TestClusterOptions { node_settings: "raft.snapshot_entries = 1".to_owned(), ..fixture_options() };
     let mut cluster = TestCluster::create(&options).unwrap();
@@ -121,7 +122,8 @@ fn start_released_cluster(fixtures: &Path, expected_format: u8) -> TestCluster {
     cluster
 }
 
-/// For the releases that stored each event under its own key.
+/// Asserts that a release's data serves the same before, during and after the migration of its events into blocks.
+/// The release must have a format below 36, in which each event has its own key.
 fn assert_data_directories_are_migrated_and_serve_the_same(release: &str) {
     let fixtures = fixture_dir(release);
     // A node serves only once an older format has been raised, and only an operator raises it further.

@@ -43,7 +43,8 @@ async fn a_job_reports_a_growing_share_and_an_estimate_while_it_is_still_loading
     assert_eq!((last.share, last.remaining_seconds, last.step), (1.0, Some(0.0), last.steps));
 }
 
-/// Returns the reports before the end of the first epoch, with a clock that advances by `step_s` in each step.
+/// Trains `plan`, and returns the progress reports from before the end of its first epoch.
+/// The clock advances by `step_s` seconds in each gradient step, and otherwise stands still.
 async fn reports_within_first_epoch(plan: fn(WorkerAssignment) -> JobPlan, step_s: u64) -> Vec<TrainingProgress> {
     let now_s = Arc::new(AtomicU64::new(0));
     let advanced_s = now_s.clone();

@@ -54,7 +54,7 @@ def main() -> int:
         reports = [compare(cluster, f"seed={2 * pair}", f"seed={2 * pair + 1}") for pair in range(args.pairs)]
     winner_count = sum(report.get("winner") is not None for report in reports)
     print(f"{winner_count} of {args.pairs} comparisons of two seeds name a winner")
-    return 0 if winner_count <= MAX_WINNER_SHARE * args.pairs and halved["verdicts"] == ["worse"] else 1
+    return 0 if winner_count <= MAX_WINNER_SHARE * args.pairs and halved["verdicts"] == {"B": "worse"} else 1
 
 
 if __name__ == "__main__":

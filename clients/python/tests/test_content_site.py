@@ -3,6 +3,7 @@
 import time
 
 import pytest
+
 from docent_client import Client
 
 

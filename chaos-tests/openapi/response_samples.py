@@ -6,6 +6,7 @@ LARGE_INTEGER = 2**53 + 1
 TIME = "2024-05-06T07:08:09Z"
 USER = shop.USERS[0]
 ITEM = shop.ITEMS[1]
+ORDER = "1001"
 ATTRIBUTES = {"price": 9.5, "in_stock": True, "color": "red"}
 QUERY = {"user_id": USER, "explain": True, "features": True, "profile": True, "deadline_ms": 20_000}
 
@@ -16,6 +17,18 @@ BODIES = {
     "put_user": {"attributes": {"city": "Oslo"}},
     "put_blocks": {"item_ids": [7]},
     "post_events": {"events": [{"user_id": USER, "item_id": 42, "context": ATTRIBUTES}, {"item_id": ""}]},
+    "post_orders": {
+        "orders": [
+            {
+                "order_id": ORDER,
+                "user_id": USER,
+                "timestamp": TIME,
+                "currency": "EUR",
+                "lines": [{"item_id": ITEM, "quantity": 2, "paid": 19.5}],
+                "refunds": [{"refund_id": "1", "item_id": ITEM, "amount": 9.75}],
+            }
+        ]
+    },
     "put_scenario": {"pins": [{"item_id": ITEM, "position": 1, "when": {"from": TIME}}]},
     "put_schema": shop.SCHEMA,
     "put_schedule": {"after_events": LARGE_INTEGER, "settings": {"seed": LARGE_INTEGER}},
@@ -46,7 +59,7 @@ def collect(client, document):
     schemas = document["components"]["schemas"]
     for name in [*BODIES, *reads]:
         method, path, operation = operations[name]
-        target = path.format(id=USER if "/users/" in path else ITEM, **values)
+        target = path.format(id=USER if "/users/" in path else ITEM, order_id=ORDER, **values)
         response = client.call(method, target, BODIES.get(name))
         schema = operation["responses"]["200"]["content"].get("application/json", {}).get("schema", {})
         if "properties" in resolve(schema, schemas):

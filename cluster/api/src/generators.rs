@@ -215,6 +215,7 @@ mod tests {
     use super::*;
     use crate::NodeLimits;
     use docent_types::training::AlgorithmRegistry;
+    use std::collections::BTreeMap;
 
     fn served_schemas() -> Value {
         let node_limits = NodeLimits { default_deadline_ms: 2_000, max_deadline_ms: 30_000, are_keys_required: true };
@@ -226,6 +227,30 @@ mod tests {
         let id = &served_schemas()["Id"];
         assert_eq!(id["type"], json!(["string", "integer"]));
         assert_eq!(id["allOf"], json!([{"minLength": 1, "maxLength": 256, "minimum": i64::MIN, "maximum": u64::MAX}]));
+    }
+
+    /// Of two equal schemas, OpenAPI Generator declares a wrapper class for each, in place of a plain type.
+    #[test]
+    fn no_two_named_schemas_are_equal() {
+        let schemas = served_schemas();
+        let mut names_by_schema = BTreeMap::new();
+        for (name, schema) in schemas.as_object().unwrap() {
+            let twin = names_by_schema.insert(schema.to_string(), name);
+            assert_eq!(twin, None, "{name} needs a description of its own");
+        }
+    }
+
+    /// Generated PHP puts a pattern in double quotes, where a dollar sign before a name is a variable.
+    #[test]
+    fn no_pattern_looks_like_a_variable_of_php() {
+        let schemas = served_schemas().to_string();
+        let patterns =
+            Vec::from_iter(schemas.split(r#""pattern":""#).skip(1).filter_map(|rest| rest.split('"').next()));
+        assert!(patterns.contains(&crate::patterns::CURRENCY));
+        let starts_name = |next: char| next.is_ascii_alphabetic() || matches!(next, '_' | '{') || !next.is_ascii();
+        for pattern in patterns {
+            assert!(!pattern.split('$').skip(1).any(|rest| rest.starts_with(starts_name)), "{pattern}");
+        }
     }
 
     #[test]

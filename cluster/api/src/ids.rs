@@ -28,24 +28,24 @@ pub(crate) fn unlimited_schema() -> RefOr<Schema> {
     AnyOfBuilder::new().item(String::schema()).item(integer_schema()).description(Some(description)).into()
 }
 
-fn id_schema(max_bytes: usize) -> RefOr<Schema> {
+fn id_schema(subject: &str, max_bytes: usize) -> RefOr<Schema> {
     let text = ObjectBuilder::new().schema_type(Type::String).min_length(Some(1)).max_length(Some(max_bytes));
     let description = format!(
-        "An id: a string of 1 to {max_bytes} bytes. A request may also give a signed or unsigned 64-bit integer, so \
-         `42` and `\"42\"` are the same id. Responses always give a string."
+        "{subject}: a string of 1 to {max_bytes} bytes. A request may also give a signed or unsigned 64-bit integer, \
+         so `42` and `\"42\"` are the same id. Responses always give a string."
     );
     AnyOfBuilder::new().item(text).item(integer_schema()).description(Some(description)).into()
 }
 
 impl PartialSchema for Id {
     fn schema() -> RefOr<Schema> {
-        id_schema(MAX_ID_BYTES)
+        id_schema("An id", MAX_ID_BYTES)
     }
 }
 
 impl PartialSchema for EventId {
     fn schema() -> RefOr<Schema> {
-        id_schema(MAX_EVENT_ID_BYTES)
+        id_schema("The id of an event", MAX_EVENT_ID_BYTES)
     }
 }
 

@@ -38,7 +38,7 @@ pub(crate) const PROPERTY_PATH: &str = r"^[^.]+(\.[^.]+)*$";
 /// The name of a tracked event, which needs a letter or a digit of any script.
 pub(crate) const TRACKED_EVENT_NAME: &str = r"[\p{L}\p{N}]";
 /// The code of a currency, or a symbol that several currencies share.
-pub(crate) const CURRENCY: &str = "^([A-Z]{3}|[$¥])$";
+pub(crate) const CURRENCY: &str = "^([A-Z]{3}|[$]|¥)$";
 /// The scope of a declared feature.
 pub(crate) const FEATURE_SCOPE: &str = r"^(item|user|user x [\s\S]+)$";
 /// The names that a filter can use, but that are neither a field nor an attribute of an item.

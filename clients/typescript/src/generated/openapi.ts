@@ -3746,7 +3746,7 @@ export interface components {
       /** @default [] */
       value?: (number | null)[];
     };
-    /** @description An id: a string of 1 to 256 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
+    /** @description The id of an event: a string of 1 to 256 bytes. A request may also give a signed or unsigned 64-bit integer, so `42` and `"42"` are the same id. Responses always give a string. */
     EventId: string | number;
     /** @description Result of one event. */
     EventResult: {

@@ -85,6 +85,7 @@ nav:
           - experiments.md
       - Models:
           - recommending.md
+          - text-encoder.md
           - exposure.md
           - evaluation.md
           - own-models.md

@@ -1,4 +1,5 @@
-//! Checks the length of the manual, and that the paths in the documents for contributors exist.
+//! Checks the length of the manual, that the site lists its pages, and that the paths in the documents for contributors
+//! exist.
 
 use crate::root;
 use std::path::{Path, PathBuf};
@@ -8,9 +9,8 @@ use std::process::Command;
 const SOURCE_FOLDERS: &[&str] =
     &["bench/", "chaos-tests/", "cli/", "clients/", "cluster/", "coordinator/", "docs/", "node/", "proto/"];
 
-/// Returns ARCHITECTURE.md, CONTRIBUTING.md and the READMEs of all folders.
-fn contributor_documents() -> Vec<PathBuf> {
-    let patterns = ["ARCHITECTURE.md", "CONTRIBUTING.md", "*/README.md"];
+/// Returns the committed documents that match these patterns of Git.
+fn find_documents(patterns: &[&str]) -> Vec<PathBuf> {
     let listed = Command::new("git").arg("ls-files").args(patterns).current_dir(root()).output().unwrap();
     let names = String::from_utf8(listed.stdout).unwrap();
     let documents: Vec<PathBuf> = names.lines().map(|name| root().join(name)).collect();
@@ -21,7 +21,7 @@ fn contributor_documents() -> Vec<PathBuf> {
 #[test]
 fn the_paths_that_documents_name_exist() {
     let mut missing = Vec::new();
-    for document in contributor_documents() {
+    for document in find_documents(&["ARCHITECTURE.md", "CONTRIBUTING.md", "*/README.md"]) {
         let text = std::fs::read_to_string(&document).unwrap();
         for code_span in text.split('`').skip(1).step_by(2) {
             // The path of a script may be followed by its arguments.
@@ -53,4 +53,14 @@ fn the_manual_has_at_most_115_000_words() {
     let word_count = count_words(&root().join("docs"));
     assert!(word_count > 0, "the manual was not found");
     assert!(word_count <= 115_000, "the manual has {word_count} words; remove history and what it says twice");
+}
+
+/// `make site` fails for a page that its navigation lacks, but CI does not build the site.
+#[test]
+fn the_site_lists_every_page_of_the_manual() {
+    let manual = root().join("docs");
+    let settings = std::fs::read_to_string(manual.join("site/mkdocs.yml")).unwrap();
+    let mut pages = find_documents(&["docs/*.md", ":!docs/site"]);
+    pages.retain(|page| !settings.split_whitespace().any(|word| manual.join(word) == *page));
+    assert!(pages.is_empty(), "add these pages to `nav` in docs/site/mkdocs.yml: {pages:#?}");
 }

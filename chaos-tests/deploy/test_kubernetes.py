@@ -74,7 +74,7 @@ class ProductionReleaseTest(ReleaseTestCase):
         self.traffic = Traffic(self.client)
         self.addCleanup(self.traffic.stop)
         self.traffic.wait_for_more_events(1000)
-        admin("train", "--holdout=0", "--wait")
+        admin("train", "--force", "--wait")
 
         with self.step("serve pages, also while a node is killed", is_planned=False):
             self.serve_pages()

@@ -58,6 +58,8 @@ COUNTERS = {
     "bytes of log": "docent_journal_bytes_total",
 }
 CLIENT_COUNT = 16
+# A shard is folded after 30 seconds without an event.
+FOLD_WAIT_SECONDS = 40
 REGULAR_COUNT = 8
 # The page views a second of all regular users together.
 REGULARS_RATE = 4
@@ -381,6 +383,9 @@ def compare_builds(binary: Path, old_binary: Path, node_count: int, rows: list[s
 
 def stored_bytes(shop: Shop) -> Counter[str]:
     """Has the node rewrite its store and its snapshots, and returns their sizes without the store's own journal."""
+    # The events take their lasting size once they are folded into blocks, which starts when none has arrived lately.
+    time.sleep(FOLD_WAIT_SECONDS)
+    wait_until("the node has folded its events", shop.cluster.is_idle)
     # A purge skips the shards in which nothing was erased, and this many users reach them all.
     for _ in range(60):
         shop.cluster.run_cli("users", "erase", shop.new_id())

@@ -3,7 +3,7 @@
 
 # For two cores. Most tests put little load on their clusters, and often wait for timers.
 TEST_THREADS ?= $(if $(HAS_NEXTEST),4,3)
-# A cluster under load needs about half a core, and only nextest knows which tests need more.
+# Only nextest knows which of the heavy tests need the machine for themselves.
 HEAVY_TEST_THREADS = $(shell echo $$(($(TEST_THREADS) > 1 ? $(TEST_THREADS) - 1 : 1)))
 # Tests start thousands of short-lived processes, each of which would have the kernel clear dozens of huge pages.
 test test-long: export _RJEM_MALLOC_CONF := thp:never

@@ -3,14 +3,17 @@
 
 use crate::percentiles::Percentiles;
 use anyhow::{Context, Result, ensure};
+use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The default limit on requests in flight. It sustains 100 requests per second when each takes a second.
 const MAX_CONCURRENT_REQUESTS: usize = 100;
+/// The number of error messages that a result's debug output shows.
+const SHOWN_FAILURES: usize = 3;
 
 /// The result of a load run.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct LoadResult {
     /// The latencies of the successful requests, in ascending order.
     pub latencies: Vec<Duration>,
@@ -24,6 +27,21 @@ impl LoadResult {
     /// Returns the latency at the given quantile (0 to 1), in milliseconds.
     pub fn percentile_ms(&self, quantile: f64) -> f64 {
         Percentiles::new(self.latencies.iter().map(|latency| latency.as_secs_f64() * 1e3)).quantile(quantile)
+    }
+}
+
+/// A summary, because thousands of latencies would push the cause of a test's failure out of its log.
+impl fmt::Debug for LoadResult {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .debug_struct("LoadResult")
+            .field("failed", &self.failures.len())
+            .field("first_failures", &self.failures.iter().take(SHOWN_FAILURES).collect::<Vec<_>>())
+            .field("succeeded", &self.latencies.len())
+            .field("p50_ms", &self.percentile_ms(0.5))
+            .field("max_ms", &self.percentile_ms(1.0))
+            .field("max_send_delay", &self.max_send_delay)
+            .finish()
     }
 }
 
@@ -102,5 +120,7 @@ mod tests {
         assert_eq!((sent.into_inner(), outcome.latencies.len(), outcome.failures.len()), (200, 180, 20));
         assert!(outcome.percentile_ms(0.99) >= outcome.percentile_ms(0.5));
         assert!(LoadResult::default().percentile_ms(0.5).is_nan());
+        let summary = r#"LoadResult { failed: 20, first_failures: ["no", "no", "no"], succeeded: 180, p50_ms: "#;
+        assert!(format!("{outcome:?}").starts_with(summary), "{outcome:?}");
     }
 }

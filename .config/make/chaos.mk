@@ -2,7 +2,7 @@
 
 .PHONY: chaos proof power-cuts build-sabotage sabotage fuzz
 
-chaos: programs ## 200 simulated clusters and every scenario on real processes: at most an hour on two cores. ARGS="--help"
+chaos: programs ## 200 simulated clusters and every scenario on real processes: 30 to 75 minutes on two cores. ARGS="--help"
 	target/release/docent-chaos suite --regressions chaos-tests/sim/regressions.txt $(ARGS)
 
 proof: programs ## An independent Python client audits a cluster that loses a node. VICTIM=2, KEEP=DIR; SABOTAGE=ack-before-quorum must turn red

@@ -15,7 +15,7 @@
 //! | [`gateway_pool`], [`traffic`] | the nodes available to clients, and event and query traffic through them |
 //! | [`leaders`] | finding shard leaders from the nodes' metrics |
 //! | [`scenarios`], [`run`], [`workload`] | running a chaos scenario: phases, clients, history and verdicts |
-//! | [`parallel`] | running independent tests side by side |
+//! | [`parallel`], [`child_process`] | running independent tests side by side, and a program with a timeout |
 //! | [`report`] | the HTML report of a run |
 //! | [`drill`], [`logs`] | a fault backend for an operator's own cluster, and log tailing |
 //! | [`disk_faults`] | failing syncs, full file systems and corrupted files |
@@ -24,6 +24,7 @@
 #![allow(clippy::disallowed_methods, reason = "the harness drives and measures real processes in real time")]
 
 pub mod acked_events;
+pub mod child_process;
 pub mod client;
 pub mod corpus;
 pub mod credentials;

@@ -5,14 +5,13 @@ use crate::sim::{self, SimBatchSummary};
 use crate::{CommandVerdict, EXIT_UNSUPPORTED, OutputFormat};
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
+use docent_chaos::child_process::run_with_timeout;
 use docent_chaos::{parallel, scenarios, test_cluster};
 use docent_checker::{BackendKind, ChaosScenario};
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::fs::File;
-use std::io::{Read, Seek};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// The local scenarios of the smoke profile, one for each of the layers that changes break most often.
@@ -27,8 +26,6 @@ const SMOKE_SCENARIOS: &[&str] = &[
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(300);
 /// A scenario with more requests per second than this has the machine to itself.
 const MAX_SHARED_RATE: f64 = 200.0;
-/// The pause between checks of whether a child process has exited.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum SuiteProfile {
@@ -59,7 +56,7 @@ pub(crate) struct SuiteArgs {
     #[arg(long = "scenario", value_name = "NAME")]
     scenarios: Vec<String>,
     /// Time limit in seconds; scenarios that have not started by then count as not passed
-    #[arg(long, default_value_t = 3_600)]
+    #[arg(long, default_value_t = 7_200)]
     time_limit: u64,
     /// Report runs that this machine cannot perform as skipped, not failed
     #[arg(long)]
@@ -228,7 +225,8 @@ fn run_simulations(args: &SuiteArgs, timeout: Duration) -> SuiteRow {
 }
 
 fn run_sim_batch(args: &SuiteArgs, seeds: u64, timeout: Duration) -> Result<(bool, SimBatchSummary)> {
-    let output = run_with_timeout(sim::batch_command(seeds, args.jobs, args.regressions.as_deref())?, timeout)?;
+    let command = sim::batch_command(seeds, args.jobs, args.regressions.as_deref())?;
+    let output = run_with_timeout(command, timeout, &args.dir.join("simulations.log"))?;
     let last = output.stdout.lines().last().unwrap_or_default();
     let batch: SimBatchSummary = serde_json::from_str(last)
         .with_context(|| format!("docent-sim ended with {:?}: {}", output.code, output.last_stderr_line()))?;
@@ -275,8 +273,7 @@ fn run_scenario_process(run: &LocalRun, dir: &Path, time_left: Duration) -> Resu
     let name = &run.label;
     command.args(["run", "--scenario", run.scenario.as_str(), "--backend", "local", "--output", "json", "--history"]);
     command.arg(dir.join(format!("{name}.jsonl"))).arg("--report").arg(dir.join(format!("{name}.html")));
-    let output = run_with_timeout(command, time_left.min(SCENARIO_TIMEOUT))?;
-    std::fs::write(dir.join(format!("{name}.log")), &output.stderr)?;
+    let output = run_with_timeout(command, time_left.min(SCENARIO_TIMEOUT), &dir.join(format!("{name}.log")))?;
     match output.code {
         Some(0) => Ok((SuiteVerdict::Passed, summarize_run(&output.stdout))),
         Some(1) => Ok((
@@ -313,43 +310,4 @@ fn summarize_run(text: &str) -> String {
         metrics["events_acked"], metrics["events_lost"], metrics["queries"], metrics["queries_failed"]
     ));
     parts.join("; ")
-}
-
-/// The exit code and output of a finished process.
-struct ProcessOutput {
-    code: Option<i32>,
-    stdout: String,
-    stderr: String,
-}
-
-impl ProcessOutput {
-    fn last_stderr_line(&self) -> String {
-        self.stderr.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output").to_owned()
-    }
-}
-
-fn run_with_timeout(mut command: Command, timeout: Duration) -> Result<ProcessOutput> {
-    let mut stdout = tempfile::tempfile()?;
-    let mut stderr = tempfile::tempfile()?;
-    let mut child = command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).spawn()?;
-    let start = Instant::now();
-    let status = loop {
-        if let Some(status) = child.try_wait()? {
-            break status;
-        }
-        if start.elapsed() > timeout {
-            child.kill()?;
-            child.wait()?;
-            bail!("timed out after {} s", timeout.as_secs());
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    };
-    Ok(ProcessOutput { code: status.code(), stdout: read_text(&mut stdout)?, stderr: read_text(&mut stderr)? })
-}
-
-fn read_text(file: &mut File) -> Result<String> {
-    let mut bytes = Vec::new();
-    file.rewind()?;
-    file.read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -66,6 +66,21 @@ mod tests {
         assert_eq!(all.iter().filter(|scenario| scenario.name.starts_with("move-kill-")).count(), 12);
     }
 
+    /// A drill sees its clients' calls, the cluster's status and its own restarts, but counts nothing in the logs.
+    #[test]
+    fn a_scenario_for_drills_requires_only_what_a_drill_can_observe() {
+        use docent_checker::BackendKind;
+        use docent_checker::history::ObservationKind as Kind;
+        let of_calls =
+            [Kind::EventsAcked, Kind::Queries, Kind::Blocks, Kind::OptOuts, Kind::TakeDowns, Kind::Deletions];
+        let of_cluster = [Kind::Elections, Kind::Digests, Kind::Moves, Kind::Restarts];
+        for scenario in all().unwrap().iter().filter(|scenario| scenario.backends.contains(&BackendKind::Drill)) {
+            for kind in scenario.expect.observations.keys() {
+                assert!(of_calls.contains(kind) || of_cluster.contains(kind), "{} requires {kind}", scenario.name);
+            }
+        }
+    }
+
     #[test]
     fn the_error_for_an_unknown_scenario_points_to_the_list_command() {
         let error = |name: &str| format!("{:#}", find(name).unwrap_err());

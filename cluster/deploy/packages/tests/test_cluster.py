@@ -16,6 +16,13 @@ UNITS = "docent-coordinator docent-node"
 MAX_EXPOSURE = 20
 PUBLIC_NAME = "docent.shop.example"
 STEPS = ["deb", "create", "copy", "start", "proxy", "connect", "monitoring", "check"]
+# Docent tells machines apart by their kernels' boot ids, and these containers stand for machines with a kernel each.
+OWN_BOOT_ID = r"""
+    cat /proc/sys/kernel/random/uuid >/etc/boot-id
+    mkdir /run/systemd/system/docent-.service.d
+    printf '[Service]\nBindReadOnlyPaths=/etc/boot-id:/proc/sys/kernel/random/boot_id\n' \
+      >/run/systemd/system/docent-.service.d/boot-id.conf
+"""
 
 
 def prepare_server_root(cleanup: ExitStack) -> Root:
@@ -66,6 +73,8 @@ class SystemdClusterTest(unittest.TestCase):
         cls.deb_server = cls.servers[0]
         cls.tarball_server = cls.servers[2]
 
+        for server in cls.servers:
+            server.shell(OWN_BOOT_ID)
         for machine in cls.servers[:2]:
             copy_package(DEB, machine.path)
             machine.shell(install_step("deb"))

@@ -26,7 +26,7 @@ impl ProcessOutput {
     }
 }
 
-/// Runs a command with its standard error in the file `log`, which shows how far it came if it is killed.
+/// Runs a command, and kills it after `timeout`. Its standard error is written to `log`, which is kept either way.
 pub fn run_with_timeout(mut command: Command, timeout: Duration, log: &Path) -> Result<ProcessOutput> {
     let mut stdout = tempfile::tempfile()?;
     let mut stderr = File::options().read(true).write(true).create(true).truncate(true).open(log)?;

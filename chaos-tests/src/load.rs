@@ -30,7 +30,7 @@ impl LoadResult {
     }
 }
 
-/// A summary, because thousands of latencies would push the cause of a test's failure out of its log.
+/// Shows the first failures and only two latencies, because listing all would bury the cause of a test's failure.
 impl fmt::Debug for LoadResult {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
